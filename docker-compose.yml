@@ -107,7 +107,7 @@ services:
 
   readouts:
     <<: *evidence
-    command: [serve, --host, readouts, --port, "8080"]
+    command: [serve, --host, readouts, --port, "8080", --no-login]  # the port is published only on loopback
     hostname: readouts
     environment:
       <<: *environment

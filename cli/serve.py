@@ -12,12 +12,15 @@ from pipeline.runtime.logs import configure
 from pipeline.runtime.settings import load
 
 
-def serve(
+def serve(  # noqa: PLR0913, PLR0917 - the options of one command
     host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
     port: Annotated[int, typer.Option(min=0, max=65_535, help="The port; 0 picks a free port.")] = 8080,
     prefix: Annotated[str, typer.Option(metavar="PATH", help="Serve all pages below a path, such as /evidence.")] = "",
     require_password: Annotated[
         bool, typer.Option("--require-password", help="Do not start without EVIDENCE_SERVE_PASSWORD.")
+    ] = False,
+    no_login: Annotated[
+        bool, typer.Option("--no-login", help="Allow an address other than loopback without a login.")
     ] = False,
     refresh: Annotated[
         int, typer.Option(min=1, metavar="SECONDS", help="How often an open readout is recomputed.")
@@ -27,12 +30,14 @@ def serve(
 
     JSON is at /api/overview and /api/readouts/FLAG, a health check at /healthz.
 
-    Pages show the data of individual units. Before you listen on an address other than loopback, set
-    EVIDENCE_SERVE_PASSWORD or use a login proxy.
+    Pages show the data of individual units. So an address other than loopback requires
+    EVIDENCE_SERVE_PASSWORD or a login proxy.
     """
     settings = load()
     if require_password and not settings.serve_password:
         raise SettingsError("EVIDENCE_SERVE_PASSWORD is not set, but --require-password needs it; set it")
+    if not no_login:
+        server.require_login(settings, host)
     configure(settings)
     asyncio.run(
         server.serve(server.serving(settings, host, port, prefix, refresh), on_start=partial(print, flush=True))

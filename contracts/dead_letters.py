@@ -20,7 +20,7 @@ from pydantic import ValidationError
 from contracts.durations import Instant
 from contracts.records import Header, Headers, Record
 from contracts.times import format_time, parse_time
-from contracts.wire.positions import Position, format_position
+from contracts.wire.positions import Position, format_position, parse_position
 
 DLQ_SUFFIX: Final = ".dlq"
 
@@ -53,6 +53,12 @@ It applies if the event has no timestamp of its own.
 
 ORIGIN_HEADER: Final = "evidence.origin"
 """The original position of a rerouted record: `topic/partition/offset`."""
+
+FIRST_POSITION_HEADER: Final = "evidence.first_position"
+"""Where a replayed record first arrived, before any rerouting or replay: `topic/partition/offset`."""
+
+CHECKSUM_HEADER: Final = "evidence.checksum"
+"""The checksum that the lake has for a record which is replayed from the lake, and so may have other bytes."""
 
 REPLAY_COUNT_HEADER: Final = "evidence.dlq.replay_count"
 """How often a record was replayed from a dead-letter topic, as a decimal number; 0 if absent."""
@@ -173,6 +179,14 @@ def wrong_field(details: str) -> str | None:
 def strip_dlq_headers(headers: Iterable[Header]) -> list[Header]:
     """Return the headers that the record had before it became a dead letter, in order."""
     return [header for header in headers if not header[0].startswith(_DLQ_HEADER_PREFIXES)]
+
+
+def first_position(headers: Iterable[Header]) -> Position | None:
+    """Return where the original of a rerouted or replayed record arrived; None for any other record."""
+    for name, value in headers:
+        if name in {FIRST_POSITION_HEADER, ORIGIN_HEADER}:
+            return parse_position((value or b"").decode(errors="replace"))
+    return None
 
 
 def named_position(headers: Iterable[Header]) -> Position | None:

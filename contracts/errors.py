@@ -137,6 +137,10 @@ class TopicsUnfit(KafkaError):
     """Topics are missing, have unequal partition counts, were recreated, or have a batch that cannot be unpacked."""
 
 
+class SharedTopics(TopicsUnfit):
+    """A new lake would copy misplaced records within topics that other consumer groups read."""
+
+
 def as_disk_full_error(error: BaseException) -> StorageUnavailable | None:
     """Return the error to report if a library's error means a full disk. The lake's storage reports its own errors."""
     signs = ("No space left on device", "Disk quota exceeded", "max_temp_directory_size", "No usable temporary")

@@ -43,5 +43,5 @@ class AuditedEvent:
 
     @property
     def identity(self) -> tuple[object, ...]:
-        """Equal for duplicates in a window: they have the same ID or, without IDs, equal bytes and times."""
-        return self.topic, self.event_id or (self.value, self.event_time)
+        """Equal for duplicates in a window: they have the same ID, or else equal bytes, times and checksums."""
+        return self.topic, self.event_id or (self.value, self.event_time, self.checksum)

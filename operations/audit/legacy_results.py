@@ -5,6 +5,7 @@ If a stored value is what that version computed, the audit's expected value is c
 
 import math
 import re
+import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import fields, replace
 from itertools import chain
@@ -206,6 +207,19 @@ def allow_plain_numeric_ids(unit_rows: Mapping[str, Any]) -> None:
             sent_number = rf'(?i)event[_-]*id"\s*:\s*{re.escape(row["event_id"])}\b'
             if re.search(sent_number.encode(), event.value):
                 event.event_id = row["event_id"]
+
+
+def allow_plain_checksums(unit_rows: Mapping[str, Any]) -> None:
+    """Give an event its stored checksum, if that is the CRC-32 of its bytes, or if its row has none.
+
+    In releases up to 0.14.0, the checksum of an event without an ID and a timestamp did not depend on its position.
+    """
+    without_id = {(event.topic, event.offset): event for event in unit_rows["records"] if event.event_id is None}
+    for row in chain(unit_rows["segments"], unit_rows["events"], unit_rows["unjoined"]) if without_id else ():
+        if event := without_id.get(position(row)):
+            plain = int.from_bytes(zlib.crc32(event.value).to_bytes(4), signed=True)
+            if row["checksum"] in {plain, None}:
+                event.checksum = plain
 
 
 def _allow_exact_names(fact: TableRow, events: RowList, stored_values: Mapping[str, float], contract: Contract) -> None:

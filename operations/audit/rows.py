@@ -1,5 +1,6 @@
 """The rows of the lake's tables that events become, in plain Python."""
 
+import json
 import math
 from collections.abc import Mapping, Sequence
 from operator import attrgetter, itemgetter
@@ -10,6 +11,7 @@ from contracts.dead_letters import REPLAYED_HEADER
 from contracts.durations import Duration, Instant
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
+from contracts.times import parse_time
 from contracts.wire.markers import UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.wire.route_settings import read_settings, step_models
 from contracts.wire.spellings import find_number
@@ -70,6 +72,25 @@ def unjoined_row(event: AuditedEvent, reason: str, partition: int, contract: Con
         "is_dead_letter": _is_dead_letter(event, reason, contract),
         "partition": partition,
     }
+
+
+def is_rewritten_record(value: str, row: TableRow) -> bool:
+    """Return whether a text is the record of an unjoined row, as workers write it to leave out ignored text."""
+    try:
+        fields = json.loads(value)
+        is_same_time = parse_time(fields["timestamp"]) == row["event_time"]
+    except (ValueError, TypeError, KeyError):
+        return False
+    names = {
+        "event": "event",
+        "eventId": "event_id",
+        "flagKey": "flag_key",
+        "unitId": "unit_id",
+        "variation": "variation",
+    }
+    numbers = {name: number for name, number in fields.items() if isinstance(number, float)}
+    has_same_names = all(fields.get(name) == row[column] for name, column in names.items())
+    return is_same_time and has_same_names and numbers.items() <= dict(row["values"] or {}).items()
 
 
 def fact_row(

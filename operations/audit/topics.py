@@ -171,7 +171,7 @@ class RecordReader:
         for _, group in groupby(records, lambda record: bisect_right(self._contract_change_offsets, record.offset)):
             same_contracts = [*group]
             decoder = self._decoder(same_contracts[0].offset)
-            batches.append(decoder.decode(self._kind, self._topic.name, same_contracts, MAX_TIME))
+            batches.append(decoder.decode(self._kind, self._topic.name, same_contracts, MAX_TIME, self._partition))
 
         refused = {refusal.record.offset: str(refusal.reason) for batch in batches for refusal in batch.refused}
         events = pa.Table.from_batches([batch.events for batch in batches], EVENT).cast(plain_schema(EVENT))

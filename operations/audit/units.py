@@ -27,7 +27,7 @@ from operations.audit.join import (
 )
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import AuditReport
-from operations.audit.rows import TableRow, are_equal_metrics, fact_key, position
+from operations.audit.rows import TableRow, are_equal_metrics, fact_key, is_rewritten_record, position
 from operations.audit.scope import AuditScope
 from operations.audit.scratch import ScratchTables
 from sinks.committing.manifest import Close, Horizon, Manifest
@@ -42,7 +42,9 @@ _KEYS: Final[Mapping[str, Callable[[TableRow], tuple[Any, ...]]]] = {
 _QUERIES: Final = {
     # Leaves out refused records, because a refusal may depend on worker settings that the audit does not know.
     "records": 'FROM records ANTI JOIN refused USING (topic, "offset")',
-    "segments": 'SELECT topic, "offset", flag_key, unit_id, contract_version, event_id, event_time FROM segments',
+    "segments": """
+        SELECT topic, "offset", flag_key, unit_id, contract_version, event_id, event_time, checksum FROM segments
+    """,
     "removed_units": "FROM removed_units",
     "facts": "FROM facts",
     "events": "SELECT * EXCLUDE (generation) FROM events",
@@ -172,6 +174,7 @@ def compare_units(
             legacy_results.allow_numbers(unit_rows)
             legacy_results.allow_ignored_numbers(unit_rows)
             legacy_results.allow_plain_numeric_ids(unit_rows)
+            legacy_results.allow_plain_checksums(unit_rows)
             legacy_results.allow_ignored_request_ids(unit_rows)
             joined, still_open = join(
                 history.arrivals(unit_rows.pop("records"), stored_versions),
@@ -350,6 +353,8 @@ def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
             continue
         if name == "values" and actual and "traceId" in actual:  # earlier versions read a numeric trace ID as a value
             actual = {field: value for field, value in actual.items() if field != "traceId"}
+        if name == "value" and is_rewritten_record(actual, expected_row):
+            continue
         is_right = are_equal_metrics(actual, expected) if name == "metrics" else actual == expected
         if not is_right and not _PSEUDONYM.search(repr(actual)):
             yield f"{name} is {_abbreviate(actual)}, should be {_abbreviate(expected)}"

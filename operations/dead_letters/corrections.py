@@ -119,10 +119,15 @@ class RecordCorrection:
         event |= changes
         if self.zone:
             event |= _with_zone(event, self.zone)
-        if self.shift or envelope.time is not None:
-            event["timestamp"] = self._shifted_time(event, kind, letter, envelope)
 
         headers = [header for header in letter.original_headers if not header[0].startswith(_ENVELOPE_HEADERS)]
+        if envelope.time is not None or (self.shift and _standard_fields(kind, event).get("timestamp")):
+            event["timestamp"] = self._shifted_time(event, kind, letter, envelope)
+        elif self.shift:  # with a timestamp, equal events would become copies of each other
+            time = self._shifted_time(event, kind, letter, envelope)
+            headers = [header for header in headers if header[0] != TIMESTAMP_HEADER]
+            headers.append((TIMESTAMP_HEADER, str(time).encode()))
+
         # `--set FIELD=`, with an empty value, is how users remove a field.
         kept_fields = {name: value for name, value in event.items() if value != ""}
         return replace(

@@ -13,22 +13,25 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.dead_letters import (
+    FIRST_POSITION_HEADER,
     ORIGIN_HEADER,
     REPLAY_COUNT_HEADER,
     REPLAYED_HEADER,
     TIMESTAMP_HEADER,
     DeadLetter,
     RecordRefusal,
+    first_position,
 )
 from contracts.durations import MINUTE, Duration, Instant
 from contracts.flags import ContractBook
 from contracts.records import Header, Record
 from contracts.times import MAX_TIME, format_time
 from contracts.wire.partitioners import murmur2_partition
-from contracts.wire.positions import PositionSet
+from contracts.wire.positions import PositionSet, format_position
 from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection
 from operations.dead_letters.reading import letter_kinds
 from operations.dead_letters.settled import SettledLetters
+from operations.forget.records import ForgottenRecords, record_of
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.suppression import SuppressionRules
 from pipeline.runtime.settings import Settings
@@ -36,7 +39,6 @@ from readout.observe.data_quality.orphans import POSITION_BLOCKS
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
 from sinks.formats.positions import POSITION_COLUMNS
-from sinks.maintenance.mentions import possible_ids
 from sinks.maintenance.tombstones import TombstoneStore
 from sinks.snapshot import TableSelection
 from sinks.storage import open_storage
@@ -129,6 +131,7 @@ class ReplayJudge:
 
         storage = open_storage(settings.lake)
         self._suppression = SuppressionRules(TombstoneStore(storage, read_lake_id(storage)))
+        self._forgotten = ForgottenRecords(storage)
         self._manifests = {manifest.partition: manifest for manifest in newest_manifests(storage)}
         for manifest in self._manifests.values():
             self._suppression.follow(manifest)
@@ -161,7 +164,7 @@ class ReplayJudge:
         """
         if fate in _NEVER_SENT_FATES or (fate in _UNJOINED_FATES and not self._correction.has_changes):
             return ReplayDecision("counted" if self._settled.has_exposure(letter) else fate)
-        if self._mentions_forgotten(letter):
+        if self._forgotten.mentions(record_of(letter)):
             return ReplayDecision("removed")
         return None
 
@@ -185,20 +188,6 @@ class ReplayJudge:
             options = [f"--shift {shift}" + f" if {cause}" * (len(shifts) > 1) for shift, cause in shifts.items()]
             return ReplayDecision("clock", ", or ".join(options))
         return ReplayDecision("send", TOO_LATE_FOR_FACTS if event.is_late else "", event.partition)
-
-    def _mentions_forgotten(self, letter: DeadLetter) -> bool:
-        """Return whether any part of the record contains an ID that was forgotten after the record was published."""
-        published = _published_at(letter)
-        # Shortcut: nothing was forgotten after the record was published.
-        if self._suppression.tombstones is None or published > self._suppression.tombstones.latest.record_time:
-            return False
-        parts = (letter.key, letter.value, *(value for _, value in letter.original_headers))
-        texts = [part.decode(errors="replace") for part in parts if part]
-        return any(
-            published <= self._suppression.cutoff(candidate).record_time
-            for text in texts
-            for candidate in possible_ids(text)
-        )
 
     def _fates(self, letters: Sequence[DeadLetter]) -> list[str]:
         """Return what became of each letter's record in the lake, such as `joined` or `late`; see decisions.sql."""
@@ -294,11 +283,12 @@ def _published_at(letter: DeadLetter) -> Instant:
 
 
 def _timed_headers(letter: DeadLetter) -> list[Header]:
-    """Return a record's own headers, and its time of publication for an event without a timestamp."""
-    headers = [header for header in letter.original_headers if header[0] != ORIGIN_HEADER]
+    """Return a record's own headers, and when and where it was first published, for an event without a timestamp."""
+    headers = [header for header in letter.original_headers if header[0] not in {ORIGIN_HEADER, FIRST_POSITION_HEADER}]
     if TIMESTAMP_HEADER not in dict(headers):
         headers.append((TIMESTAMP_HEADER, format_time(letter.timestamp_us).encode()))
-    return headers
+    position = first_position(letter.original_headers) or letter.position
+    return [*headers, (FIRST_POSITION_HEADER, format_position(position).encode())]
 
 
 def _refused_positions(lake: str) -> PositionSet:

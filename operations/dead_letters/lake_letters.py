@@ -16,7 +16,7 @@ from typing import Any, Final
 import duckdb
 import pyarrow as pa
 
-from contracts.dead_letters import TIMESTAMP_HEADER, DeadLetter, problem
+from contracts.dead_letters import CHECKSUM_HEADER, TIMESTAMP_HEADER, DeadLetter, problem
 from contracts.times import format_time
 from contracts.wire.positions import PositionSet, parse_position
 from operations.dead_letters.reading import DeadLetterFilter
@@ -135,7 +135,9 @@ def _to_letter(row: dict[str, Any]) -> DeadLetter:
 
     # The lake lacks the record's key and headers, which may have held the event's unit, time and ID.
     value = _with_event_id(row["value"], row["event_id"]).encode() if row["value"] else None
-    headers = ((TIMESTAMP_HEADER, format_time(row["time"], "microseconds").encode()),) if value else ()
+    headers = [(TIMESTAMP_HEADER, format_time(row["time"], "microseconds").encode())] if value else []
+    if value and row["event_id"] is None and row["checksum"] is not None:
+        headers.append((CHECKSUM_HEADER, b"%d" % row["checksum"]))
     return DeadLetter(
         generation=row["generation"],
         topic=row["topic"],
@@ -152,7 +154,7 @@ def _to_letter(row: dict[str, Any]) -> DeadLetter:
         replay_count=0,
         key=row["unit_id"].encode() if row["unit_id"] else None,
         value=value,
-        original_headers=headers,
+        original_headers=tuple(headers),
         flag=row["flag_key"],
         variation=row["variation"],
         is_from_lake=True,

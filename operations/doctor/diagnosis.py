@@ -24,12 +24,13 @@ from operations.doctor.records import (
     check_settings,
     check_topics,
 )
-from operations.doctor.requests import check_attempts, check_pauses
+from operations.doctor.requests import check_attempts, check_feedback, check_pauses
 from operations.doctor.rollback_rules import check_rules
 from operations.doctor.sample import FlagSample, SampleLimits, TopicsSample, resolved_refusals, take_sample
 from operations.doctor.stalls import check_canary_traffic
 from operations.doctor.units import check_shared_ids, check_sources, check_unit_events
 from operations.doctor.variations import check_early_traffic, check_variations
+from operations.forget.records import ForgottenRecords
 from operations.memory import gc_disabled
 from pipeline.checks.retention_watch import known_shortfalls
 from pipeline.flags.in_use import known_flags
@@ -53,6 +54,7 @@ _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[CheckResult]]]] = (
     check_refusals,
     check_fields,
     check_event_ids,
+    check_feedback,
     check_unit_events,
     check_independence,
 )
@@ -95,6 +97,8 @@ def diagnose(
     with gc_disabled():
         starts = {} if start is None else offsets_since(settings, settings.topics, start)
         limits = SampleLimits(records or DEFAULT_RECORDS, start, starts, seconds)
+        with suppress(EvidenceError):  # the doctor can do without the lake
+            limits = replace(limits, forgotten=ForgottenRecords(storage))
         sample = take_sample(reader, settings, files.contracts, limits, now)
         with suppress(KafkaError):  # the sample has the topics that cannot be read
             sample = replace(sample, lossy_settings=lossy_settings(settings, files.contracts))

@@ -94,7 +94,7 @@ def _find_different(events: Sequence[SampledEvent], text_fields: Sequence[str]) 
     columns = EventCopies(
         key=np.array([hash(_copy_key(event)) for event in copies], np.int64),
         time=np.array([event.time for event in copies], np.int64),
-        checksum=np.array([event.checksum for event in copies], np.int64),
+        checksum=np.array([event.checksum or 0 for event in copies], np.int64),
         content=np.array([hash(_content(event, text_fields)) for event in copies], np.int64),
         is_duplicate=np.array([event.is_duplicate for event in copies], bool),
     )

@@ -21,6 +21,7 @@ from contracts.records import Record
 from contracts.wire.columns import EVENT, KINDS, Kind
 from contracts.wire.forms import OddField
 from contracts.wire.positions import parse_position
+from operations.forget.records import ForgottenRecords
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_fields, extract_names
 from pipeline.join.preview import preview_join
@@ -88,7 +89,7 @@ class SampledEvent(NamedTuple):
     request_id: str | None
     segments: Sequence[str] | None
     event_id: str | None
-    checksum: int
+    checksum: int | None
     values: Mapping[str, float]
     attributes: Mapping[str, str]
     is_duplicate: bool = False  # `pipeline.join.preview` defines this field and the next two
@@ -336,6 +337,8 @@ class SampleLimits:
     since: Instant | None = None
     starts: Mapping[tuple[str, int], int] = field(default_factory=dict)  # the offset of `since`, by topic and partition
     seconds: float = 30.0
+    forgotten: ForgottenRecords = field(default_factory=ForgottenRecords)
+    """These records are left out, since findings quote their examples."""
 
 
 def take_sample(
@@ -355,7 +358,7 @@ def take_sample(
         # Each topic gets a third of the time, and what the earlier topics have left.
         deadline = began + limits.seconds * number / len(topics)
         try:
-            _read_topic(reader, topic, spans[topic.name], decoder, now, deadline)
+            _read_topic(reader, topic, spans[topic.name], decoder, limits.forgotten, now, deadline)
         except KafkaError as error:
             topic.error = str(error)
     _mark_join_results(topics, book)
@@ -419,6 +422,7 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
     topic: SampledTopic,
     spans: Mapping[tuple[str, int], OffsetSpan],
     decoder: BatchDecoder,
+    forgotten: ForgottenRecords,
     now: Instant,
     deadline: float,
 ) -> None:
@@ -432,9 +436,11 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
             record_times[partition] += [record.timestamp * 1_000 for record in records]
         # Leave out the copies that workers and replays have published, since only producers are checked.
         originals = {
-            record.offset: record for record in records if not any(name in _COPY_HEADERS for name, _ in record.headers)
+            record.offset: record
+            for record in records
+            if not any(name in _COPY_HEADERS for name, _ in record.headers) and not forgotten.owns(record)
         }
-        decoded = decoder.decode(topic.kind, topic.name, [*originals.values()], now)
+        decoded = decoder.decode(topic.kind, topic.name, [*originals.values()], now, partition)
         topic.events += _sampled_events(topic, partition, originals, decoded.odd_fields, decoded.events)
         topic.unit_events += _sampled_events(topic, partition, originals, decoded.odd_fields, decoded.unit_events)
         topic.refused += [_sampled_refusal(topic, partition, refusal, decoder.book) for refusal in decoded.refused]

@@ -12,12 +12,13 @@ import msgspec
 from confluent_kafka import Message
 
 from contracts.dead_letters import RecordRefusal
-from contracts.errors import SettingsError, TopicsUnfit
+from contracts.errors import EvidenceError, SettingsError, TopicsUnfit
 from contracts.flags import ContractBook, Metric
 from contracts.records import Record
 from contracts.wire.columns import Kind
 from contracts.wire.markers import UNREADABLE_PREFIX
 from contracts.wire.spellings import is_same_field
+from operations.forget.records import ForgottenRecords
 from operations.relay.connect import is_row_change
 from operations.relay.formats import SourceDecoders
 from operations.relay.framing import UnreadableRecord
@@ -33,6 +34,7 @@ from pipeline.runtime.kafka.ranges import read_ranges
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
 from readout.observe.data_quality.relay import may_affect_flag
+from sinks.storage import open_storage
 
 _MAX_PATHS: Final = 300
 _OFFSETS_PER_RECORD: Final = 2  # a record may be followed by a transaction marker
@@ -105,14 +107,24 @@ def try_sources(settings: Settings, count: int, topics: Sequence[str]) -> list[S
         book = ContractBook()
     validator = RecordValidator(book, settings.max_value_bytes, settings.max_future)
 
+    forgotten = ForgottenRecords()
+    with suppress(EvidenceError):  # a relay needs no access to the lake
+        forgotten = ForgottenRecords(open_storage(settings.lake))
+
     trials = []
     for topic in topics or sources:
-        messages = _read_newest(settings, topic, count)
+        newest = _read_newest(settings, topic, count)
+        messages = [message for message in newest if not forgotten.mentions(_as_record(message))]
         source = sources.get(topic)
         trials.append(
             _explore(topic, messages, formats) if source is None else _try_source(topic, messages, source, validator)
         )
     return trials
+
+
+def _as_record(message: Message) -> Record:
+    timestamp_type, timestamp = message.timestamp()
+    return Record(message.offset() or 0, timestamp, timestamp_type, message.key(), message.value())
 
 
 def _read_newest(settings: Settings, name: str, count: int) -> list[Message]:

@@ -7,6 +7,7 @@ import hmac
 import logging
 import re
 import signal
+import socket
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -79,7 +80,6 @@ async def serving(
         cause = getattr(error, "strerror", error)
         raise SettingsError(f"cannot listen on {host}:{port}: {cause}; choose another --port or --host") from None
 
-    warn_if_exposed(settings, [address for address, _ in addresses])
     _, port = addresses[0]
     async with site.refreshing():
         try:
@@ -89,14 +89,18 @@ async def serving(
             await server.close()
 
 
-def warn_if_exposed(settings: Settings, addresses: list[str]) -> None:
-    """Log a warning if other hosts can read the pages without a login."""
-    exposed = [address for address in addresses if not ip_address(address).is_loopback]
-    if exposed and not (settings.serve_password or settings.serve_user_header):
-        log.warning(
-            "anyone who can reach %s can read the records of individual units; set EVIDENCE_SERVE_PASSWORD, "
-            "or EVIDENCE_SERVE_USER_HEADER behind a login proxy",
-            exposed[0],
+def require_login(settings: Settings, host: str) -> None:
+    """Raise SettingsError if other hosts could read the pages without a login."""
+    if settings.serve_password or settings.serve_user_header:
+        return
+    try:
+        addresses = socket.getaddrinfo(host or None, 0, flags=socket.AI_PASSIVE)
+    except (OSError, UnicodeError):
+        return  # `serving` says that it cannot listen there
+    if not all(ip_address(address[0]).is_loopback for *_, address in addresses):
+        raise SettingsError(
+            f"anyone who can reach {host or 'this machine'} could read the records of individual units; set "
+            "EVIDENCE_SERVE_PASSWORD, or EVIDENCE_SERVE_USER_HEADER behind a login proxy, or pass --no-login"
         )
 
 

@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator, Mapping
 
-from contracts.errors import EvidenceError, KafkaError
+from contracts.errors import EvidenceError, KafkaError, SharedTopics
 from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
+from pipeline.checks.other_readers import other_readers
 from pipeline.checks.preflight import known_start_problems
-from pipeline.read.continuity import committed_topics
 from pipeline.runtime.kafka.topic_checks import TopicProblem
-from pipeline.runtime.kafka.topics import assigned_topics, await_brokers, check_topics, offsets_of
+from pipeline.runtime.kafka.topics import await_brokers, check_topics, offsets_of
 from pipeline.runtime.settings import Settings
 from sinks.storage import Storage
 
@@ -24,26 +24,13 @@ def find_problems(settings: Settings, storage: Storage, contracts: ContractBook)
         raise
 
     counts = {topic.partitions for topic in topics.values()}
+    errors = []
     if len(topics) == len(settings.topics) and len(counts) == 1:  # `check_topics` has reported the other cases
-        problems += [
-            _as_problem(error, settings) for error in known_start_problems(settings, storage, topics, contracts)
-        ]
-    if topics and settings.reroute:
+        errors = known_start_problems(settings, storage, topics, contracts)
+    problems += [_as_problem(error, settings) for error in errors]
+    if topics and settings.reroute and not any(isinstance(error, SharedTopics) for error in errors):
         problems += _warn_of_readers(settings, topics)
     return sorted(problems, key=lambda problem: ("error", "warning", "note").index(problem.severity))
-
-
-def other_readers(settings: Settings, topics: Mapping[str, TopicOffsets]) -> dict[str, list[str]]:
-    """Return by topic the other consumer groups that read it or have committed offsets in it."""
-    assigned = assigned_topics(settings)
-    if not assigned:
-        return {}
-    committed = committed_topics(settings, assigned, {name: topic.partitions for name, topic in topics.items()})
-    readers: dict[str, list[str]] = {}
-    for group in sorted(assigned):
-        for name in sorted((assigned[group] | committed[group]) & topics.keys()):
-            readers.setdefault(name, []).append(group)
-    return readers
 
 
 def _warn_of_readers(settings: Settings, topics: Mapping[str, TopicOffsets]) -> Iterator[TopicProblem]:

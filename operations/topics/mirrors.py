@@ -49,7 +49,7 @@ _CONTENT: Final = _event_fields(
 )
 _REFUSAL: Final = [*_event_fields("kind", "record_time", "event_time", "unit_id"), pa.field("reason", pa.string())]
 _SCHEMAS: Final = {
-    "arrived": pa.schema([*_POSITION, *_CONTENT]),
+    "arrived": pa.schema([*_POSITION, *_CONTENT, *_event_fields("record_time")]),
     "rejected": pa.schema([*_POSITION, *_REFUSAL]),
     "deleted": pa.schema(_POSITION),
     "known": pa.schema(_CONTENT),

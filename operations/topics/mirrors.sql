@@ -16,7 +16,8 @@ SEMI JOIN known
     AND known.kind = arrived.kind
     AND coalesce(known.flag_key, '') = arrived.flag_key
     AND coalesce(
-        known.checksum = arrived.checksum,
+        -- Without an ID and a timestamp, an event's checksum depends on its position, which a mirror does not keep.
+        if(arrived.event_id IS NULL AND arrived.event_time = arrived.record_time, NULL, known.checksum = arrived.checksum),
         agrees(known.event, arrived.event)
         AND agrees(known.variation, arrived.variation)
         AND agrees(known.guardrail, arrived.guardrail)

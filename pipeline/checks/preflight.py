@@ -15,6 +15,7 @@ from contracts.errors import (
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from contracts.wire.columns import KINDS
+from pipeline.checks.other_readers import check_other_readers
 from pipeline.read.continuity import check_continuity, check_group, lost_offsets_error, partition_count
 from pipeline.read.reused_offsets import ReadPosition, reused_offset_error, reused_offsets
 from pipeline.runtime.kafka.topics import out_of_range
@@ -34,6 +35,7 @@ def start_problems(
     checks: list[Callable[[], object]] = [
         partial(partition_count, topics),
         partial(check_group, settings, lake_id, min(topic.partitions for topic in topics.values())),
+        partial(check_other_readers, settings, manifests, topics),
         partial(_check_retention, settings, contracts),
         *(partial(check_continuity, manifest, topics, lake_id) for manifest in manifests),
         partial(_check_kinds, settings, manifests),

@@ -44,6 +44,7 @@ from contracts.wire.numeric_ids import is_guessed_id
 from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudevent_headers, open_envelope, repair_text
 from pipeline.decode.event_batch import NameCombinations, ValidRecords, build_event_batch, checksums_of
 from pipeline.decode.fast_reader import FastReader, Struct
+from pipeline.decode.identity import identify, without_plain_checksums
 from pipeline.decode.insights import InsightReader
 from pipeline.decode.repeated_faults import CachingValidator
 from pipeline.decode.spellings import SpellingReader
@@ -118,8 +119,12 @@ class BatchDecoder:
         self._names: Mapping[Kind, NameCombinations] = {kind: NameCombinations(kind, book) for kind in MODELS}
         self._is_request_id_named = any(is_request_id(name) for contract in book for name in contract.named_fields)
 
-    def decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: Instant) -> DecodedBatch:
+    def decode(
+        self, kind: Kind, topic: str, records: Sequence[Record], now_us: Instant, partition: int = 0
+    ) -> DecodedBatch:
         """Decode records of one partition of one topic, given in offset order.
+
+        Pass the `partition` if the events are compared with those of other partitions, or with the lake.
 
         Event times are compared with `now_us`, or with the broker's time if the record has one. Raises nothing for any
         record: one that causes an unforeseen error is refused as `internal`. Raises MemoryError for more than 2 GiB.
@@ -127,7 +132,7 @@ class BatchDecoder:
         if not records:
             return DecodedBatch(_NO_EVENTS, ())
         try:
-            return self._decode(kind, topic, records, now_us)
+            return self._decode(kind, topic, records, now_us, partition)
         except MemoryError:
             raise
         except Exception as error:  # noqa: BLE001 - one record must not stop the others
@@ -136,10 +141,12 @@ class BatchDecoder:
                 return DecodedBatch(_NO_EVENTS, (refuse(records[0], "internal", "decode", [unforeseen]),))
             half = len(records) // 2
             return _concatenate_results(
-                [self.decode(kind, topic, part, now_us) for part in (records[:half], records[half:])]
+                [self.decode(kind, topic, part, now_us, partition) for part in (records[:half], records[half:])]
             )
 
-    def _decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: Instant) -> DecodedBatch:
+    def _decode(
+        self, kind: Kind, topic: str, records: Sequence[Record], now_us: Instant, partition: int
+    ) -> DecodedBatch:
         texts = list(map(_VALUE, records))
         headers = list(map(_HEADERS, records))
         values = pa.array(texts, pa.binary())
@@ -151,7 +158,8 @@ class BatchDecoder:
         if kind != "exposure":
             self._read_custom_request_ids(kind, records, parsed)
 
-        record_times, event_times, is_invalid = self._read_times(records, headers, structs, now_us)
+        stated_times = _stated_times([struct.timestamp for struct in structs])
+        record_times, event_times, is_invalid = self._read_times(records, headers, stated_times, now_us)
         names = self._names[kind]
         combinations = names.numbers(structs)
         if names.without_contract:
@@ -170,14 +178,15 @@ class BatchDecoder:
             )
             rows = rows.where(~is_invalid)
 
+        is_undated = (stated_times == _NO_TIME)[~is_invalid]
         events = build_event_batch(kind, topic, rows, names, self._readers[kind])
+        events = identify(events, partition, rows.headers, is_undated)
         odd_by_offset = {records[row].offset: fields for row, fields in odd.items()}
         for refusal in refusals:
             odd_by_offset.pop(refusal.record.offset, None)
         if names.without_flag and (is_unit_event := np.isin(rows.combinations, names.without_flag)).any():
-            return DecodedBatch(
-                events.filter(pa.array(~is_unit_event)), refusals, odd_by_offset, events.filter(pa.array(is_unit_event))
-            )
+            unit_events = without_plain_checksums(events.filter(pa.array(is_unit_event)), is_undated[is_unit_event])
+            return DecodedBatch(events.filter(pa.array(~is_unit_event)), refusals, odd_by_offset, unit_events)
         return DecodedBatch(events, refusals, odd_by_offset)
 
     def _keep_quoted_fields(self, kind: Kind, record: Record, event: Struct, names: Sequence[str]) -> None:
@@ -346,14 +355,17 @@ class BatchDecoder:
         return verdict
 
     def _read_times(
-        self, records: Sequence[Record], headers: Sequence[Headers], structs: Sequence[Struct], now_us: Instant
+        self,
+        records: Sequence[Record],
+        headers: Sequence[Headers],
+        stated_times: npt.NDArray[np.int64],
+        now_us: Instant,
     ) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64], npt.NDArray[np.bool_]]:
         """Return record times and event times, and the rows whose event time is not accepted."""
         count = len(records)
         milliseconds = np.fromiter(map(_TIMESTAMP, records), np.int64, count)
         event_times = np.clip(milliseconds, 0, MAX_TIME // 1000 + 1) * 1000
         record_times = np.minimum(event_times, MAX_TIME // 1000 * 1000)  # as `contracts.times.record_time` does
-        stated_times = _stated_times([struct.timestamp for struct in structs])
         is_stated = stated_times != _NO_TIME
         if not is_stated.all():
             for row, record_headers in enumerate(headers):

@@ -6,7 +6,6 @@ Pipes, devices and huge files are reported as errors, so that reading neither ha
 import logging
 import os
 import stat
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -168,7 +167,7 @@ def _read_text(file: Path) -> str | ContractError:
         problem = f"has more than {MAX_FLAG_FILE_BYTES // 1024} KiB; shorten it, or remove it if it is not a flag file"
         return ContractError(str(file), 0, "file", problem)
     try:
-        return data.decode("utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8")
+        return data.decode()  # YAML skips a byte order mark
     except UnicodeDecodeError as error:
         return ContractError(str(file), data.count(b"\n", 0, error.start) + 1, "file", "is not UTF-8; save it as UTF-8")
 

@@ -17,9 +17,7 @@ from typing import Final, TypeAlias
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
-import pyarrow.compute as pc
 
-from contracts.records import strip_registry_framing
 from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from pipeline.join.corrections import find_counted_outcomes, has_version
 from pipeline.join.dead_letters import needs_dead_letter
@@ -41,6 +39,7 @@ from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, count_row
 from pipeline.join.parts import ClosePart, free_memory, split_into_parts
 from pipeline.join.selection import select_events
 from pipeline.join.steps import STEP_COLUMNS
+from pipeline.join.stored_values import values_without_ignored_text
 from pipeline.runtime.allocator import releasing_memory
 from sinks.committing.manifest import Horizon
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, build_table, to_microseconds
@@ -251,16 +250,11 @@ def _write_unjoined(inputs: CloseInput, fate: _FateCodes, write: WriteRows, piec
     is_dead_letter = np.zeros(len(fate), np.bool_)
     row_ids = np.flatnonzero(fate > JOINED)
     for piece, rows in _records_at(inputs, row_ids, _UNJOINED_COLUMNS, piece_bytes):
-        value = rows["value"]
-        if pc.any(pc.is_in(pc.binary_slice(value, 0, 1), pa.array([b"\0", b"\1"]))).as_py():
-            # Schema-registry framing, which need not be text, is left out.
-            value = pa.array([strip_registry_framing(framed) or framed for framed in value.to_pylist()], pa.binary())
-
         events = row_ids[piece]
         is_dead_letter[events] = needs_dead_letter(rows, fate[events], inputs.contracts)
         computed = {
             "reason": DictionaryColumn(fate[events].astype(np.int64), FATES).map_to_strings(),
-            "value": value.cast(pa.string()),
+            "value": values_without_ignored_text(rows),
             "is_dead_letter": pa.array(is_dead_letter[events]),
         }
         write("unjoined", build_table(rows, computed, UNJOINED))

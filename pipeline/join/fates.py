@@ -260,8 +260,8 @@ def rank_events(
 ) -> tuple[Integers, Integers]:
     """Return each event's position in time order, and a group number that its duplicates share.
 
-    Events of the same time start with the same rank. Ties are then broken by unit and kind, by bytes, and by offset.
-    Events that only their offsets tell apart are duplicates; all other events have the group number -1.
+    Events of the same time start with the same rank. Ties are then broken by unit and kind, by bytes, by checksum,
+    and by offset. Events that only their offsets tell apart are duplicates; all others have the group number -1.
 
     Row IDs must ascend. Raw values are read only for tied events, because reading all values would dominate the close.
     """
@@ -283,6 +283,10 @@ def rank_events(
         longer = tied[pc.binary_length(blocks).to_numpy() == block_bytes]
         tied = np.intersect1d(_break_ties(rank, tied, blocks), longer, assume_unique=True)
         start += block_bytes
+
+    tied = np.flatnonzero(np.bincount(rank)[rank] > 1)
+    checksums = rows_at(sources, row_ids[tied], ["checksum"])["checksum"]
+    _break_ties(rank, tied, checksums.combine_chunks().fill_null(0))
 
     is_duplicate = np.bincount(rank)[rank] > 1
     copy = np.where(is_duplicate, rank, -1)

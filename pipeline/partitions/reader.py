@@ -259,7 +259,7 @@ class PartitionReader:
         kind = self._kinds[topic]
         records = self._drop_mirrored(topic, records)
 
-        decoded = self.decoder.decode(kind, topic, records, now)
+        decoded = self.decoder.decode(kind, topic, records, now, self.number)
         self.unsaved.odd_fields += decoded.count_odd_fields()
         self._note_versions(topic, decoded.events)
         for refusal in decoded.refused:

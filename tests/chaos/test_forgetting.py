@@ -56,8 +56,9 @@ def test_forgotten_units_do_not_return_and_other_units_are_kept(
         deployment.read_to_end("--close-windows")
     storage = open_storage(deployment.settings.lake)
     assert {unit: files for unit in forgotten if (files := files_with(storage, rf"{unit}(?!\d)"))} == {}
-    wanted = Counter(fact for fact in load.expected.facts if fact.unit not in {*forgotten, *load.expected.without})
-    found = Counter(fact_in(row) for row in deployment.rows("facts") if row["unit_id"] not in load.expected.without)
+    misplaced = {*load.expected.without, *load.expected.items}  # their copies may be late
+    wanted = Counter(fact for fact in load.expected.facts if fact.unit not in {*forgotten, *misplaced})
+    found = Counter(fact_in(row) for row in deployment.rows("facts") if row["unit_id"] not in misplaced)
     assert found == wanted
     audit = deployment.evidence("verify")
     assert audit.returncode == 0, audit.stdout

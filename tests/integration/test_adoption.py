@@ -55,7 +55,7 @@ def test_unread_records_are_rerouted_and_joined_after_partitions_were_added(
     assert find_problems(deployment.settings, open_storage(deployment.settings.lake), ContractBook()) == []
 
 
-def test_the_topic_check_warns_that_other_consumer_groups_will_see_rerouted_copies(on_apache: Deployment) -> None:
+def test_a_new_lake_starts_on_topics_that_others_read_only_if_rerouting_is_stated(on_apache: Deployment) -> None:
     def problems(deployment: Deployment) -> list[tuple[str, str, bool]]:
         found = find_problems(deployment.settings, open_storage(deployment.settings.lake), ContractBook())
         return [(problem.severity, problem.topic, "billing" in problem.message) for problem in found]
@@ -64,8 +64,16 @@ def test_the_topic_check_warns_that_other_consumer_groups_will_see_rerouted_copi
     billing = Consumer({**on_apache.settings.librdkafka(), "group.id": "billing"})
     billing.commit(offsets=[TopicPartition(on_apache.topic("outcome"), 0, 0)], asynchronous=False)
     billing.close()
-    assert problems(on_apache) == [("warning", on_apache.topic("outcome"), True)]
+    warning = ("warning", on_apache.topic("outcome"), True)
+    assert problems(on_apache) == [("error", on_apache.topic("outcome"), True)]
+    assert problems(on_apache.with_settings(reroute=True)) == [warning]
     assert problems(on_apache.with_settings(reroute=False)) == []
+
+    refusal = on_apache.evidence("worker", "--stop-at-end")
+    assert refusal.returncode and "billing" in refusal.stderr and "evidence relay" in refusal.stderr
+    on_apache.publish([exposure("ada", 0)])
+    on_apache.with_settings(reroute=True).read_to_end()
+    assert problems(on_apache) == [warning]
 
 
 def test_an_offset_beyond_the_end_of_a_topic_is_out_of_range(on_apache: Deployment) -> None:

@@ -49,8 +49,8 @@ def test_any_cells_survive_a_csv_round_trip(rows, separator):
 
 
 @pytest.mark.slow_variations
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252", "utf-16-le", "utf-16-be", "utf-32", "gzip"])
-def test_common_encodings_line_endings_and_null_spellings_are_read(tmp_path, encoding):
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-8", "gzip"])
+def test_compression_line_endings_and_null_spellings_are_read(tmp_path, encoding):
     text = f"id,at,amount\r\n#1007,{TIME},1\n'9€,{TIME},\\N\rz',{TIME},(null)\r\nid,at,amount\n\"a,b\",{TIME},4"
     rows = read_csv(tmp_path, gzip.compress(text.encode()) if encoding == "gzip" else text.encode(encoding))
     assert rows["unit_id"] == ["#1007", "'9€", "z'", "a,b"]
@@ -133,9 +133,20 @@ def test_an_iceberg_table_is_refused(tmp_path):
         read(tmp_path, "data/*.parquet")
 
 
+@pytest.mark.parametrize("column", [None, "user"])
+@pytest.mark.parametrize(
+    ("encoding", "line"), [("cp1250", 5_002), ("utf-16", 1), ("utf-16-le", 1), ("utf-16-be", 1), ("utf-32", 1)]
+)
+def test_another_encoding_is_refused_with_its_line(tmp_path, column, encoding, line):
+    file = tmp_path / "ids.csv"
+    file.write_text("user\n" + "ada\r\n" * 5_000 + "łukasz\n", encoding)
+    with pytest.raises(UnreadableTable, match=f"ids.csv:{line}: .*save it as UTF-8"):
+        read_ids(file, column)
+
+
 def test_ids_come_from_a_list_or_a_column(tmp_path):
     file = tmp_path / "ids"
-    file.write_text('#1\r\n"two"\n\nauth0|3\na,b\nNA\n#1\n', "utf-16")
+    file.write_text('#1\r\n"two"\n\nauth0|3\na,b\nNA\n#1\n', "utf-8-sig")
     assert read_ids(file) == ["#1", "two", "auth0|3", "a,b", "NA"]
     file.write_text("day;User\n1;007\n2;8.0\n")
     assert read_ids(file, "user") == ["007", "8"]

@@ -45,14 +45,14 @@ def read(folder, name="refunds.csv", value="amount"):
     ],
 )
 def test_common_csv_dialects_are_read(tmp_path, text):
-    for encoding in ("utf-8", "utf-16") if "\ufeff" not in text else ("utf-8",):
-        (tmp_path / "refunds.csv").write_text(text, encoding)
-        assert read(tmp_path) == EXPECTED
+    (tmp_path / "refunds.csv").write_text(text, "utf-8")
+    assert read(tmp_path) == EXPECTED
 
 
-def test_legacy_spreadsheet_encodings_are_tolerated(tmp_path):
+def test_a_table_that_is_not_utf_8_is_refused(tmp_path):
     (tmp_path / "refunds.csv").write_text(f"{HEAD},note\nzoë,2026-06-17T10:15Z,yes,für\n", "latin-1")
-    assert read(tmp_path) == [("zoë", EXPECTED[0][1], 1)]
+    with pytest.raises(UnreadableTable, match=r"refunds\.csv:2: .*save it as UTF-8"):
+        read(tmp_path)
 
 
 def test_a_date_without_a_time_means_the_end_of_that_day(tmp_path):

@@ -1,11 +1,11 @@
-"""Reads the lines of a text file, whatever its encoding, line endings and compression."""
+"""Reads the lines of a text file in UTF-8, whatever its line endings and compression."""
 
-import codecs
 import io
+import re
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import pyarrow as pa
 
@@ -17,7 +17,7 @@ from unit_metrics.files.listing import DataFile
 _BUFFER_BYTES: Final = 1 << 22  # each read from a bucket is a request
 _COMPRESSIONS: Final = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd"}
 _WORKBOOKS: Final = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
-_CP1252_FALLBACK: Final = "evidence-cp1252"
+_ESCAPED_BYTE: Final = re.compile("[\udc80-\udcff]")
 
 
 def read_lines(file: DataFile) -> Generator[str, None, None]:
@@ -34,7 +34,6 @@ def read_lines(file: DataFile) -> Generator[str, None, None]:
 def read_pieces(file: DataFile) -> Generator[str, None, None]:
     """Yield the text in pieces of any length, for formats that have no lines."""
     with _open_text(file) as text:
-        yield text.read(1).removeprefix("\ufeff")
         yield from iter(partial(text.read, MAX_LINE_LENGTH), "")
 
 
@@ -45,36 +44,35 @@ def cite(value: object) -> str:
 
 @contextmanager
 def _open_text(file: DataFile) -> Iterator[io.TextIOWrapper]:
-    with file.open() as stream, _decode(file.name, stream) as text:
-        try:
-            yield text
-        except UnicodeError:
-            raise UnreadableTable(f"{file.name} is not valid {text.encoding.upper()}; save it as UTF-8") from None
+    try:
+        with _open_bytes(file) as data:
+            yield io.TextIOWrapper(data, "utf-8-sig")
+    except UnicodeDecodeError:
+        raise _not_utf_8(file, _first_invalid_line(file)) from None
 
 
-def _decode(name: str, stream: Any) -> io.TextIOWrapper:  # noqa: ANN401 - a file of Python, fsspec or Arrow
-    data = io.BufferedReader(stream, _BUFFER_BYTES)
-    for magic, compression in _COMPRESSIONS.items():
-        if data.peek().startswith(magic):
-            data = io.BufferedReader(pa.CompressedInputStream(data, compression), _BUFFER_BYTES)
+@contextmanager
+def _open_bytes(file: DataFile) -> Iterator[Any]:
+    with file.open() as stream:
+        data = io.BufferedReader(cast("Any", stream), _BUFFER_BYTES)  # a file of Python, fsspec or Arrow
+        for magic, compression in _COMPRESSIONS.items():
+            if data.peek().startswith(magic):
+                data = io.BufferedReader(pa.CompressedInputStream(data, compression), _BUFFER_BYTES)
 
-    head = data.peek()[:4]
-    if head in _WORKBOOKS:
-        raise UnreadableTable(f"{name} is a workbook; save it as CSV")
-    if head in {codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE}:
-        return io.TextIOWrapper(data, "utf-32")
-    if head.startswith(codecs.BOM_UTF16_LE) or head[1::2] == b"\0\0":
-        return io.TextIOWrapper(data, "utf-16-le")
-    if head.startswith(codecs.BOM_UTF16_BE) or head[::2] == b"\0\0":
-        return io.TextIOWrapper(data, "utf-16-be")
-    return io.TextIOWrapper(data, "utf-8", _CP1252_FALLBACK)
+        head = data.peek()[:4]
+        if head in _WORKBOOKS:
+            raise UnreadableTable(f"{file.name} is a workbook; save it as CSV")
+        if b"\0" in head:  # UTF-16 without a byte order mark would pass as UTF-8
+            raise _not_utf_8(file, line=1)
+        yield data
 
 
-def _read_as_cp1252(error: UnicodeError) -> tuple[str, int]:
-    """Decode invalid UTF-8 bytes as Windows-1252, which Excel on Windows writes, anywhere in the file."""
-    if not isinstance(error, UnicodeDecodeError):
-        raise error
-    return error.object[error.start : error.end].decode("cp1252", "replace"), error.end
+def _first_invalid_line(file: DataFile) -> int:
+    """Read the file again to find the line. The decoder works on blocks, and does not know it."""
+    with _open_bytes(file) as data:
+        lines = io.TextIOWrapper(data, "utf-8", "surrogateescape")
+        return next((number for number, line in enumerate(lines, 1) if _ESCAPED_BYTE.search(line)), 1)
 
 
-codecs.register_error(_CP1252_FALLBACK, _read_as_cp1252)
+def _not_utf_8(file: DataFile, line: int) -> UnreadableTable:
+    return UnreadableTable(f"{file.name}:{line}: the text is not UTF-8; save it as UTF-8")

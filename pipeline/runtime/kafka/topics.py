@@ -48,6 +48,8 @@ from pipeline.runtime.kafka.topic_checks import (
 )
 from pipeline.runtime.settings import Settings
 
+_OWN_CLIENTS: Final = frozenset({"evidence-worker", "evidence-relay"})
+
 TIMEOUT_S: Final = 10.0
 
 EMBEDDED_CLUSTER_ID: Final = "tansu_cluster"
@@ -478,7 +480,10 @@ def out_of_range(settings: Settings, offsets: Mapping[tuple[str, int], int]) -> 
 
 
 def assigned_topics(settings: Settings) -> dict[str, set[str]]:
-    """Return the other consumer groups that this user may see, each with the topics that its members read now."""
+    """Return the other consumer groups that this user may see, each with the topics that its members read now.
+
+    Our own workers and relays, such as those of another lake, are not counted as members.
+    """
     client = await_brokers(settings.librdkafka())
     listing = _await_result(client.list_consumer_groups(request_timeout=TIMEOUT_S), "list the consumer groups")
     groups = [group.group_id for group in listing.valid if group.group_id != settings.group]
@@ -488,7 +493,8 @@ def assigned_topics(settings: Settings) -> dict[str, set[str]]:
     for group, future in client.describe_consumer_groups(groups, request_timeout=TIMEOUT_S).items():
         with suppress(KafkaError):  # no permission for this group
             members = _await_result(future, f"describe the group {group}").members
-            topics[group] = {place.topic for member in members for place in member.assignment.topic_partitions}
+            others = [member for member in members if member.client_id not in _OWN_CLIENTS]
+            topics[group] = {place.topic for member in others for place in member.assignment.topic_partitions}
     return topics
 
 

@@ -36,7 +36,7 @@ _LETTERS: Final = f"""
         UNION ALL BY NAME
         SELECT
             generation, topic, partition, "offset", reason, 'close' AS stage, flag_key, variation, unit_id, event_id,
-            value, epoch_us(event_time) AS time, coalesce(is_dead_letter, true) AS is_dead_letter
+            checksum, value, epoch_us(event_time) AS time, coalesce(is_dead_letter, true) AS is_dead_letter
         FROM unjoined
         WHERE reason IN ('late', 'no_exposure')
     )

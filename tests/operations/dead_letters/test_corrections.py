@@ -67,7 +67,10 @@ def test_a_time_correction_changes_the_effective_event_time(
     fields: dict[str, Any], headers: Any, shift: str, time: str
 ) -> None:
     of = letter(outcome("u1", 13, **fields), original_headers=headers)
-    assert corrected(of, shift=shift)["timestamp"] == time
+    changed = RecordCorrection.parse((), shift, BOOK).apply(of, "outcome")
+    stated = json.loads(changed.value or b"").get("timestamp")
+    assert (stated or dict(changed.original_headers)["evidence.timestamp"].decode()) == time
+    assert (stated is None) == (fields == {"timestamp": None})  # or equal events would become copies
 
 
 @pytest.mark.parametrize("form", FORMS)

@@ -124,6 +124,7 @@ def test_a_record_keeps_its_headers_and_event_time() -> None:
         ("trace", b"1"),
         ("trace", None),
         (TIMESTAMP_HEADER, b"2026-06-07T12:00:00.000Z"),
+        ("evidence.first_position", b"outcomes/3/1"),
         (REPLAY_COUNT_HEADER, b"2"),
         (REPLAYED_HEADER, b"outcomes/0/7"),
     ]

@@ -138,10 +138,8 @@ def test_a_replay_from_the_lake_keeps_the_id_and_time_that_were_in_headers(tmp_p
     [orphan] = select(lab, ORPHANS)
     corrected = RecordCorrection.parse((), "5h", ContractBook(lab.contracts)).apply(orphan, "outcome")
 
-    assert json.loads(corrected.value) == event | {
-        "eventId": '["shop","7"]',
-        "timestamp": "2026-06-07T06:00:00.000000Z",
-    }
+    assert json.loads(corrected.value) == event | {"eventId": '["shop","7"]'}
+    assert dict(corrected.original_headers)["evidence.timestamp"] == b"2026-06-07T06:00:00.000000Z"
 
 
 @pytest.mark.parametrize(

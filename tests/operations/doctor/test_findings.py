@@ -248,6 +248,7 @@ def test_every_kind_of_finding_has_a_test_case() -> None:
     elsewhere |= {"stalled_canary", "topic_loses_events", "topic_may_lose_events"}  # in test_stalls_and_settings.py
     elsewhere |= {"reused_request_id", "dependent_flags"}  # in test_ids_and_splits.py
     elsewhere |= {"calls_without_price"}  # in test_fixes.py
+    elsewhere |= {"feedback_without_request"}  # in test_feedback.py
     elsewhere |= {"short_retention"}  # in tests/pipeline/checks/test_retention_watch.py
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
 

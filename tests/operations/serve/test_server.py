@@ -9,11 +9,11 @@ from urllib.request import urlopen
 import pytest
 
 from contracts.durations import HOUR, MINUTE
-from contracts.errors import DamagedFile, ReadoutAborted, StorageUnavailable
+from contracts.errors import DamagedFile, ReadoutAborted, SettingsError, StorageUnavailable
 from contracts.flags import load_contract
 from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.serve.content import RenderedReadout
-from operations.serve.server import warn_if_exposed
+from operations.serve.server import require_login
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from readout.show.web.overview import FlagRow
@@ -84,13 +84,14 @@ def test_requests_that_lack_the_header_of_the_login_proxy_are_refused(lake: Path
         assert get(address, {"X-Forwarded-User": "kim"}).status == 200
 
 
-def test_an_address_beyond_loopback_without_a_login_is_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    warn_if_exposed(Settings(), ["127.0.0.1", "::1"])
-    warn_if_exposed(Settings(serve_password="p"), ["192.0.2.1"])
-    warn_if_exposed(Settings(serve_user_header="X-User"), ["192.0.2.1"])
-    assert not caplog.messages
-    warn_if_exposed(Settings(), ["192.0.2.1"])
-    assert "set EVIDENCE_SERVE_PASSWORD" in caplog.text
+@pytest.mark.parametrize("host", ["0.0.0.0", "::", ""])  # noqa: S104 - nothing listens there
+def test_an_address_beyond_loopback_requires_a_login(host: str) -> None:
+    for loopback in ("127.0.0.1", "::1", "localhost"):
+        require_login(Settings(), loopback)
+    require_login(Settings(serve_password="p"), host)
+    require_login(Settings(serve_user_header="X-User"), host)
+    with pytest.raises(SettingsError, match=r"set EVIDENCE_SERVE_PASSWORD.*--no-login"):
+        require_login(Settings(), host)
 
 
 def test_requests_are_logged_without_unit_ids(lake: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -12,12 +12,13 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Self
 
 from confluent_kafka import Producer
 
+from contracts.dead_letters import TIMESTAMP_HEADER
 from contracts.times import format_time
 from contracts.wire.partitioners import murmur2_partition
 from operations.publishing import SyntheticMessage
@@ -30,6 +31,7 @@ MINUTE: Final = 60 * SECOND
 WINDOW: Final = 2 * MINUTE
 BEGINNING: Final = 1_780_009_800 * SECOND  # 2026-05-28T23:10:00Z, shortly before the end of a day
 CHUNK: Final = 10 * SECOND  # of event time
+ITEMS: Final = 3
 SPEED: Final = 60  # event time runs so much faster than the clock
 
 FLAG: Final = """\
@@ -79,17 +81,20 @@ class Expected:
     """The expected facts and fates of the published messages.
 
     `without` has the fact of each unit with a misplaced outcome, in case the copy of that outcome comes late.
+    `items` has the units with `ITEMS` equal outcomes, of which any may be misplaced.
     """
 
     facts: list[Fact] = field(default_factory=list)
     without: dict[str, Fact] = field(default_factory=dict)
     fates: Counter[str] = field(default_factory=Counter)
+    items: set[str] = field(default_factory=set)
 
     def add(self, other: "Expected") -> None:
         """Add the expected facts and fates of other messages."""
         self.facts += other.facts
         self.without |= other.without
         self.fates += other.fates
+        self.items |= other.items
 
 
 @dataclass(frozen=True)
@@ -112,7 +117,7 @@ def stories(seed: int, partitions: int, step: int) -> Iterator[Story]:
     """Yield stories without end, each beginning at most twice `step` µs after the one before."""
     rng = random.Random(seed)  # noqa: S311
     at = BEGINNING
-    makers = (_plain, _plain, _alone, _guarded, _repeated, _crossed, _astray, _orphan, _broken, _misplaced)
+    makers = (_plain, _plain, _alone, _guarded, _repeated, _crossed, _astray, _orphan, _broken, _misplaced, _items)
     for number in itertools.count():
         at += rng.randrange(MS, 2 * step, MS)
         [flag] = rng.choices([*FLAG_WEIGHTS], [*FLAG_WEIGHTS.values()])
@@ -203,6 +208,7 @@ class Load:
                 timestamp=time.time_ns() // 1_000_000,
                 on_delivery=delivered,
                 partition=message.partition,
+                headers=[*message.headers],
             )
         self._producer.flush()
         assert not failed, failed[0]
@@ -337,3 +343,24 @@ def _misplaced(unit: _Unit) -> Story:
     story = _story([unit.exposure(unit.at), (at, astray)], [fact], joined=2, rerouted=1)
     story.expected.without[unit.name] = Fact(unit.name, "control", unit.at)
     return story
+
+
+def _items(unit: _Unit) -> Story:
+    """Make equal outcomes without an ID and a timestamp, in one millisecond, from a producer that places at random."""
+    at, outcome = unit.outcome(unit.after(80))
+    value = json.dumps({name: sent for name, sent in json.loads(outcome.value).items() if name != "timestamp"})
+    partitions = [unit.rng.randrange(unit.partitions) for _ in range(ITEMS)]
+    headers = ((TIMESTAMP_HEADER, format_time(at).encode()),)  # Kafka would delete records with so old a timestamp
+    items = [replace(outcome, value=value.encode(), partition=number, headers=headers) for number in partitions]
+    misplaced = ITEMS - partitions.count(int(murmur2_partition([unit.name], unit.partitions)[0]))
+
+    messages = [unit.exposure(unit.at), *((at, item) for item in items)]
+    fact = with_items(Fact(unit.name, "control", unit.at), ITEMS)
+    story = _story(messages, [fact], joined=1 + ITEMS, rerouted=misplaced)
+    story.expected.items.add(unit.name)
+    return story
+
+
+def with_items(fact: Fact, count: int) -> Fact:
+    """Return the fact of a unit of which so many equal outcomes have joined."""
+    return replace(fact, outcomes=count, metrics=(("cost", 0.5 * count), ("resolved", 1.0)) if count else ())

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from sinks.committing.archives import table_files
 from sinks.storage import open_storage
-from tests.support.chaos.load import Expected, Fact
+from tests.support.chaos.load import ITEMS, Expected, Fact, with_items
 from tests.support.deployment.deployment import Deployment, Place
 
 COPIES: Final = ("late", "duplicate", "rerouted")  # how often a copy is sent depends on which workers died
@@ -19,15 +19,18 @@ def judge(deployment: Deployment, expected: Expected) -> None:
     """
     _every_record_has_one_fate(deployment)
     came_late = {row["unit_id"] for row in deployment.rows("unjoined") if row["reason"] == "late"}
-    assert came_late <= expected.without.keys(), f"late: {sorted(came_late - expected.without.keys())[:5]}"
+    misplaced = expected.without.keys() | expected.items
+    assert came_late <= misplaced, f"late: {sorted(came_late - misplaced)[:5]}"
     joined = {row["unit_id"] for row in deployment.rows("events") if row["kind"] == "outcome"}
     lacking = expected.without.keys() - joined  # all copies of their outcomes were late
     assert lacking <= came_late
-    wanted = Counter(expected.without[fact.unit] if fact.unit in lacking else fact for fact in expected.facts)
+    items = _joined_items(deployment, expected)
+    facts = (with_items(fact, items[fact.unit]) if fact.unit in items else fact for fact in expected.facts)
+    wanted = Counter(expected.without[fact.unit] if fact.unit in lacking else fact for fact in facts)
     found = Counter(fact_in(row) for row in deployment.rows("facts"))
     assert found == wanted, f"extra: {sorted(found - wanted)[:5]}; missing: {sorted(wanted - found)[:5]}"
     fates = Counter(expected.fates)
-    fates["joined"] -= len(lacking)
+    fates["joined"] -= len(lacking) + sum(ITEMS - count for count in items.values())
     found_fates = deployment.fates()
     assert _without_copies(found_fates) == _without_copies(fates)
     assert found_fates["rerouted"] == fates["rerouted"]
@@ -36,6 +39,18 @@ def judge(deployment: Deployment, expected: Expected) -> None:
     _tables_are_what_manifests_name(deployment)
     audit = deployment.evidence("verify", timeout_s=AUDIT_S)
     assert audit.returncode == 0, audit.stdout + audit.stderr
+
+
+def _joined_items(deployment: Deployment, expected: Expected) -> dict[str, int]:
+    """Return how many of each unit's equal outcomes have joined. Assert that each has one key, also if it was late."""
+    keys = {table: {unit: set() for unit in expected.items} for table in ("events", "unjoined")}
+    for table, by_unit in keys.items():
+        for row in deployment.rows(table):
+            if row["unit_id"] in by_unit and row["kind"] == "outcome":
+                by_unit[row["unit_id"]].add(row["checksum"])
+    wrong = [unit for unit in expected.items if len(keys["events"][unit] | keys["unjoined"][unit]) != ITEMS]
+    assert not wrong, f"equal outcomes were merged, or copies told apart: {sorted(wrong)[:5]}"
+    return {unit: len(checksums) for unit, checksums in keys["events"].items()}
 
 
 def _every_record_has_one_fate(deployment: Deployment) -> None:
