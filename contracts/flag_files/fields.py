@@ -491,7 +491,7 @@ class Experiment(_Block):
     )
     attributes: tuple[Name, ...] | None = Field(
         None,
-        description="Attributes that facts keep, for segments and a balance test. Without the list, facts keep all.",
+        description="Attributes that facts and exports keep, for segments and a balance test. Without the list, all.",
     )
     metrics: dict[Name, AnyMetric] = Field(default_factory=dict, description="The metrics by name.")
     primary_metric: Name | None = Field(None, description="The metric that the candidate should improve.")

@@ -79,6 +79,7 @@ EVENTS: Final = TableSpec(
     | _POSITION,
     is_daily=True,
     order=("flag_key", "kind", "event_time"),
+    version=2,
 )
 
 REQUESTS: Final = TableSpec(
@@ -93,6 +94,7 @@ REQUESTS: Final = TableSpec(
     | _event_columns("attributes segments"),
     is_daily=True,
     order=("flag_key", "requested_at"),
+    version=2,
 )
 
 FACTS: Final = TableSpec(
@@ -103,7 +105,8 @@ PROBLEMS: Final = TableSpec(
     "record_problems",
     _texts("problem field status flag_key unit_id variation kind event event_id")
     | _columns(TIMESTAMP, "event_time record_time")
-    | _POSITION,
+    | _POSITION
+    | {"records": pa.int64(), "last_event_time": TIMESTAMP},
     is_daily=True,
     order=("problem", "flag_key"),
 )

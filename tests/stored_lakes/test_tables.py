@@ -72,7 +72,9 @@ def test_the_tables_of_a_release_are_continued(tmp_path, name, table_format):
     if identity:
         assert DeltaTable(folder / "results").metadata().id == identity
         for spec in TABLES:
-            assert DeltaTable(folder / spec.name).schema() == DeltaTable(new.folder / spec.name).schema()
+            # Delta appends new columns, so they come after `dt`.
+            upgraded, created = (DeltaTable(place / spec.name).schema().fields for place in (folder, new.folder))
+            assert {field.name: field for field in upgraded} == {field.name: field for field in created}
 
 
 @pytest.mark.nightly

@@ -15,14 +15,17 @@ from contracts.errors import DamagedFile
 from operations.table_export.digests import digest_of
 from operations.table_export.hours.known_hours import KnownHours, checksum_of
 from operations.table_export.hours.tables import HOURLY_TABLES, SEGMENTS, FromCalls, HourlyTable
-from operations.table_export.index.file_summaries import LakeFile, add_up, possible_hours, with_only
+from operations.table_export.index.file_summaries import SUM, LakeFile, Part, Sums, add_up, possible_hours, with_only
 from operations.table_export.index.lake_index import IndexedShard
 from operations.table_export.index.links import LINK
 from operations.table_export.index.record_hashes import HOURS_PER_DAY, Hashes
 from operations.table_export.index.shards import NEAR_DAYS
+from operations.table_export.rows.file_rows import hours_of_rows
+from operations.table_export.rows.gap_rows import gap_rows
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.file_index import flag_tag, may_have_flag
 from sinks.snapshot import LakeSnapshot
+from sinks.time_selection import event_times_of
 from unit_metrics.kernel.arrays import hash_rows
 
 _DIGITS: Final = 10
@@ -70,12 +73,15 @@ class HourPlan:
         """Earlier days stay as they are, because the index does not know all their records or links yet."""
 
         self.known = KnownHours(
-            totals=add_up(shard.totals for shard in shards),
+            totals=add_up([*(shard.totals for shard in shards), _sum_gaps(snapshot)]),
             all_links=np.frombuffer(b"".join(shard.links.tobytes() for shard in shards), LINK),
             traits=_unite(shard.traits for shard in shards),
             versioned=_unite(shard.versioned for shard in shards),
             contracts=snapshot.contracts,
             damage=_damage_checksums(self.damage, erasure),
+            flagless_times=[
+                event_times_of(file, snapshot.fact_window) for file in snapshot.files if file.table == "unit_events"
+            ],
         )
 
     def digests(self, table: HourlyTable, existing: Collection[int | None]) -> dict[int, str]:
@@ -121,6 +127,13 @@ def hours_to_read(table: HourlyTable, known: KnownHours, hours: Iterable[int]) -
 def is_current(digest: str, planned: str) -> bool:
     """Return whether a file has the planned digest. In files of version 0.14.0, ten further digits precede it."""
     return digest[-_DIGITS:] == planned
+
+
+def _sum_gaps(snapshot: LakeSnapshot) -> Sums:
+    gaps = gap_rows(snapshot)
+    hashes = (checksum_of(gap) >> 28 for gap in gaps.to_pylist())  # 32 bits, like those of other rows
+    rows = zip(hours_of_rows(gaps).tolist(), hashes, strict=True)
+    return np.array([(hour, Part.PROBLEMS, 1, content) for hour, content in rows], SUM)
 
 
 def _damage_checksums(damages: Iterable[Damage], erasure: str) -> Mapping[str, Mapping[int, int]]:

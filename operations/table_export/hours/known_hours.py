@@ -4,16 +4,18 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import chain
 from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.durations import Duration
+from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract
 from operations.table_export.digests import digest_of
 from operations.table_export.index.file_summaries import Part, Sums, VersionedEvent, decode_traits
 from operations.table_export.index.links import Links, linked_hours
 from operations.table_export.index.record_hashes import HOURS_PER_DAY, SubjectKind
+from operations.table_export.rows.attributes import AttributeFilter
 from operations.table_export.rows.request_rules import RequestRules, read_rules
 from sinks.formats.arrays import is_run_start
 from sinks.snapshot import longest_window_of
@@ -55,6 +57,8 @@ class KnownHours:
     contracts: Sequence[Contract]
     damage: Mapping[str, Mapping[int, int]]
     """For each table's name and hour, a checksum of the files that it needs, but that cannot be read."""
+    flagless_times: Sequence[tuple[Instant, Instant]] = ()
+    """The first and the last time of the events in each file of `unit_events`."""
 
     def counts(self, part: Part) -> Mapping[int, int]:
         """Return the number of a part's rows in each hour that has any."""
@@ -74,6 +78,14 @@ class KnownHours:
     def windows(self, hour: int) -> Input:
         """Return after how long an ID may be used again, for the events of an hour that have versions in any hour."""
         return self._windows.get(hour, NOTHING)
+
+    def narrowed_attributes(self) -> Input:
+        """Return the lists of attributes that were shortened after rows had been stored."""
+        return self._narrowed_attributes
+
+    def attributes_without_flag(self, hour: int) -> Input:
+        """Return the attributes that events without a flag keep, if an hour's day may have such events."""
+        return self._flagless_attributes.get(hour // HOURS_PER_DAY, NOTHING)
 
     def rules_of_day(self, hour: int) -> Input:
         """Return the distinct rules of the flag files' versions that have calls on an hour's day."""
@@ -123,6 +135,19 @@ class KnownHours:
         distinct = set[VersionedEvent]().union(*events.values())
         checksums = {event: checksum_of([event, _longest_window(newest, event)]) for event in distinct}
         return {hour: Input(sum(map(checksums.__getitem__, of_hour))) for hour, of_hour in events.items()}
+
+    @cached_property
+    def _narrowed_attributes(self) -> Input:
+        narrowed = AttributeFilter(self.contracts).narrowed
+        return Input(checksum_of(narrowed)) if narrowed else NOTHING
+
+    @cached_property
+    def _flagless_attributes(self) -> dict[int, Input]:
+        names = AttributeFilter(self.contracts).without_flag
+        if names is None:
+            return {}
+        spans = {range(first // DAY, last // DAY + 1) for first, last in self.flagless_times}
+        return dict.fromkeys(chain.from_iterable(spans), Input(checksum_of(names)))
 
     @cached_property
     def _trait_lists(self) -> set[bytes]:

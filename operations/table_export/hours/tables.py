@@ -60,6 +60,8 @@ def event_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
     yield known.rows(Part.EVENTS, hour)
     yield known.links(SubjectKind.COPY, hour)
     yield known.windows(hour)
+    yield known.narrowed_attributes()
+    yield known.attributes_without_flag(hour)
     yield known.damaged_files(EVENTS.name, hour)
 
 
@@ -70,6 +72,7 @@ def call_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
     requests of other users change none of its earlier hours.
     """
     yield from _all_calls(known, hour)
+    yield known.narrowed_attributes()
 
     attempts = known.links(SubjectKind.REQUEST, hour)
     yield attempts
@@ -92,6 +95,8 @@ def call_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
 def stored_inputs(spec: TableSpec, part: Part, known: KnownHours, hour: int) -> Iterator[Input]:
     """Yield an hour's rows of a table whose rows depend on no other row."""
     yield known.rows(part, hour)
+    if "attributes" in spec.columns:
+        yield known.narrowed_attributes()
     yield known.damaged_files(spec.name, hour)
 
 

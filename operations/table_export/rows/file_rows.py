@@ -73,7 +73,11 @@ class FileRows:
             if len(rows):
                 logs = DictionaryColumn.encode(rows["generation"]).zip_with(DictionaryColumn.encode(rows["topic"]))
                 columns = {name: rows[name] for name in rows.column_names}
-                columns |= {"problem": problem, "kind": logs.map_to_strings(lambda *log: self._kinds.get(log))}
+                columns |= {
+                    "records": pa.repeat(1, len(rows)),
+                    "problem": problem,
+                    "kind": logs.map_to_strings(lambda *log: self._kinds.get(log)),
+                }
                 yield columns if file.table == "events" else columns | {"status": self._read_statuses(rows)}
 
     def _may_have_problems(self, file: FileRef) -> bool:

@@ -14,8 +14,10 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import HOUR
+from operations.table_export.rows.attributes import AttributeFilter
 from operations.table_export.rows.file_rows import FileRows, hours_of_rows
-from operations.table_export.specs import EVENTS, TableSpec
+from operations.table_export.rows.gap_rows import gap_rows
+from operations.table_export.specs import EVENTS, FACTS, PROBLEMS, TableSpec
 from sinks.committing.manifest import merge_ranges
 from sinks.formats.arrays import is_run_start
 from sinks.formats.parquet import ROW_GROUP_ROWS
@@ -67,16 +69,23 @@ def read_events(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch
         connection.execute("SET threads = 1")  # each thread has buffers of its own
         configure_for_entries(connection, connections=1)
         create_surplus_copies(connection, lake, no_progress)
-        yield from stream_batches(connection.sql(query), _BATCH_ROWS)
+        yield from map(
+            AttributeFilter(lake.snapshot.contracts).apply, stream_batches(connection.sql(query), _BATCH_ROWS)
+        )
 
 
 def read_stored(spec: TableSpec, lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch]:
     """Yield some hours of `facts` or `record_problems`."""
     reader = FileRows(open_storage(lake.location), lake.snapshot)
+    attributes = AttributeFilter(lake.snapshot.contracts)
     for file in lake.snapshot.files:
         with translated_file_errors(lake.location, file.name):
             for rows in reader.read(spec, file):
-                yield from rows.filter(np.isin(hours_of_rows(rows), hours)).to_batches()
+                batches = rows.filter(np.isin(hours_of_rows(rows), hours)).to_batches()
+                yield from map(attributes.apply, batches) if spec is FACTS else batches
+    if spec is PROBLEMS:
+        gaps = gap_rows(lake.snapshot)
+        yield gaps.filter(np.isin(hours_of_rows(gaps), hours))
 
 
 def _split_by_hour(batch: pa.RecordBatch) -> Iterator[tuple[int, pa.RecordBatch]]:
