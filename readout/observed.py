@@ -444,6 +444,8 @@ class RecordLosses:
     """By candidate. They are not among the `refused`, since they may be another team's."""
     strays_by_fault: Mapping[str, Sequence[StrayRecords]] = field(default_factory=dict)
     """The same records, divided by their reason, flag and wrong field."""
+    equal_events: int = 0
+    """Events without an ID that were taken for copies, since another has the same content and timestamp."""
     waived: int = 0
     """Rejected records that would be missing, if a person had not waived them."""
     reasons: Sequence[str] = ()

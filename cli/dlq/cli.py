@@ -29,6 +29,7 @@ from operations.dead_letters.reading import (
     parse_time_or_age,
 )
 from operations.dead_letters.settled import SettledLetters
+from operations.forget.records import ForgottenRecords, record_of
 from operations.memory import rare_gc
 from pipeline.flags.in_use import known_flags
 from pipeline.runtime.clock import Clock
@@ -347,6 +348,8 @@ def _read_letter(settings: Settings, position: str, *, in_lake: bool = False) ->
     if letter is None:
         listing = "waive --dry-run" if in_lake else "ls"
         raise EvidenceError(f"there is no dead letter of {position}; list them with: evidence dlq {listing}")
+    if not letter.is_from_lake and ForgottenRecords(open_storage(settings.lake)).mentions(record_of(letter)):
+        raise EvidenceError(f"the record {position} names a forgotten unit, so it is not shown; it needs no replay")
     return letter
 
 

@@ -4,36 +4,37 @@ A record may have texts that workers ignore, such as a user's comment, and the l
 record of standard fields and numbers is kept as it was sent. Any other record is written anew from its columns.
 """
 
-import json
 from typing import Any, Final
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 
 from contracts.events import MODELS
 from contracts.records import strip_registry_framing
-from contracts.times import format_time
-from contracts.wire.columns import Kind
+from contracts.wire.columns import Kind, plain_type
+from sinks.formats.arrays import map_entries
 
 _decode_flat: Final = msgspec.json.Decoder(dict[str, str | float | bool | list[str] | dict[str, str] | None]).decode
 _NUMBER_TYPES: Final = frozenset({float, bool, type(None)})
 _STANDARD_NAMES: Final = {
-    kind: {str(field.alias): column for column, field in model.model_fields.items()} for kind, model in MODELS.items()
+    kind: {field.alias for field in model.model_fields.values()} for kind, model in MODELS.items()
 }
-"""For each kind of event: the names of its standard fields in JSON, each with the name of its column."""
+_COLUMNS: Final = {str(field.alias): name for model in MODELS.values() for name, field in model.model_fields.items()}
+"""The column of each standard field, by its name in JSON."""
 
 
 def values_without_ignored_text(events: pa.Table) -> pa.Array:
     """Return the column `value` of `unjoined` for decoded events."""
-    values = [strip_registry_framing(value) or value for value in events["value"].to_pylist()]
-    kinds = events["kind"].cast(pa.string()).to_pylist()
+    values = [strip_registry_framing(value) or value for value in _to_list(events["value"])]
+    kinds = _to_list(events["kind"])
     rewritten = [row for row, value in enumerate(values) if not _is_plain(value, kinds[row])]
 
     if rewritten:
-        decoded = events.drop_columns(["value", "headers"]).take(rewritten)
-        times = decoded["event_time"].cast(pa.int64()).to_pylist()
-        for row, event, time in zip(rewritten, decoded.drop_columns("event_time").to_pylist(), times, strict=True):
-            values[row] = _encode(event, time)
+        for row, record in zip(
+            rewritten, _encode(events.drop_columns(["value", "headers"]).take(rewritten)), strict=True
+        ):
+            values[row] = record
     return pa.array(values, pa.binary()).cast(pa.string())
 
 
@@ -43,14 +44,44 @@ def _is_plain(value: bytes, kind: Kind) -> bool:
         fields = _decode_flat(value)
     except ValueError:
         return False
-    return all(type(fields[name]) in _NUMBER_TYPES for name in fields.keys() - _STANDARD_NAMES[kind].keys())
+    return all(type(fields[name]) in _NUMBER_TYPES for name in fields.keys() - _STANDARD_NAMES[kind])
 
 
-def _encode(event: dict[str, Any], time: int) -> bytes:
-    """Return a record that decodes to this row."""
-    event["timestamp"] = format_time(time, "microseconds")
-    event["attributes"] = dict(event["attributes"]) if event["attributes"] else None
-    event["settings"] = json.loads(event["settings"]) if event["settings"] else None
-    names = _STANDARD_NAMES[event["kind"]]
-    standard = {name: event[column] for name, column in names.items() if event.get(column) is not None}
-    return msgspec.json.encode(dict(event["values"] or ()) | standard)
+def _encode(events: pa.Table) -> list[bytes]:
+    """Return for each event a record that decodes to it. It works by column, which is three times as fast as by row."""
+    records = _to_dicts(events["values"])
+    times = np.datetime_as_string(events["event_time"].to_numpy(), "us", "UTC")
+    cells_by_name: dict[str, list[Any]] = {"timestamp": times.tolist()}
+    for name, column in _COLUMNS.items():
+        if column in events.column_names and events[column].null_count < len(events):
+            cells_by_name[name] = _to_json_cells(events[column], column)
+
+    for name, cells in cells_by_name.items():
+        for record, cell in zip(records, cells, strict=True):
+            if cell is not None:
+                record[name] = cell
+    return [*map(msgspec.json.encode, records)]
+
+
+def _to_json_cells(cells: pa.ChunkedArray, column: str) -> list[Any]:
+    if column == "attributes":
+        return [attributes or None for attributes in _to_dicts(cells)]
+    if column == "settings":
+        return [settings and msgspec.Raw(settings) for settings in _to_list(cells)]
+    return _to_list(cells)
+
+
+def _to_dicts(maps: pa.ChunkedArray) -> list[dict[str, Any]]:
+    dicts: list[dict[str, Any]] = [{} for _ in range(len(maps))]
+    names, items, rows = map_entries(maps)
+    for row, name, item in zip(rows.tolist(), _to_list(names), _to_list(items), strict=True):
+        dicts[row][name] = item
+    return dicts
+
+
+def _to_list(cells: pa.Array | pa.ChunkedArray) -> list[Any]:
+    plain = cells.cast(plain_type(cells.type))
+    as_list: list[Any] = (
+        plain.to_pylist() if pa.types.is_list(plain.type) else plain.to_numpy(zero_copy_only=False).tolist()
+    )
+    return as_list

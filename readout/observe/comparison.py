@@ -15,6 +15,7 @@ from readout.format import join_names, round_significant
 from readout.live_result import ProvisionalMetric
 from readout.observe.candidates import CandidateReader
 from readout.observe.data_quality import records
+from readout.observe.data_quality.equal_events import count_equal_events
 from readout.observe.data_quality.relay import with_relay_losses
 from readout.observe.live.values import read_provisional_metrics
 from readout.observe.metadata import FlagMetadata
@@ -63,6 +64,8 @@ def add_comparison(
     entered = entry_span(units.values())
 
     losses, gap_notes = records.read_losses(population, entered)
+    if entered:
+        losses = replace(losses, equal_events=count_equal_events(population, entered))
     if metadata.relay and entered:
         losses = with_relay_losses(losses, metadata.relay, population, entered)
     provisional = read_provisional_metrics(population)

@@ -149,8 +149,9 @@ def _duplicate_keys(events: pa.Table) -> Integers:
     if not events["event_id"].null_count:
         return keys
 
-    has_checksum = "checksum" in events.column_names
-    content = _integers(events["checksum"]) if has_checksum else _hash_maps(events["attributes"])
+    content = _integers(events["checksum"])
+    if not _has_flag(events):  # these have a checksum only if they have no timestamp
+        content = hash_rows(content, _hash_maps(events["attributes"]))
     content_keys = hash_rows(to_microseconds(events["event_time"]), content, _hash_maps(events["values"]))
     return np.where(keys != 0, keys, content_keys)
 

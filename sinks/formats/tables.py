@@ -121,7 +121,7 @@ UNIT_EVENTS: Final = pa.schema(
         _PARTITION,
         *_event_fields("offset", "record_time"),
         _GENERATION,
-        *_event_fields("trace_id", "user_request_id"),
+        *_event_fields("trace_id", "user_request_id", "checksum"),
     ]
 )
 

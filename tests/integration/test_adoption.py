@@ -17,7 +17,7 @@ from contracts.flags import ContractBook
 from operations.topics.checks import find_problems
 from pipeline.runtime.kafka.topics import out_of_range, topic_offsets
 from sinks.storage import open_storage
-from tests.support.commands import environment
+from tests.support.commands import environment, run
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.lake.searching import files_with
@@ -69,8 +69,9 @@ def test_a_new_lake_starts_on_topics_that_others_read_only_if_rerouting_is_state
     assert problems(on_apache.with_settings(reroute=True)) == [warning]
     assert problems(on_apache.with_settings(reroute=False)) == []
 
-    refusal = on_apache.evidence("worker", "--stop-at-end")
-    assert refusal.returncode and "billing" in refusal.stderr and "evidence relay" in refusal.stderr
+    refusal = run(environment(on_apache.settings) | {"EVIDENCE_REROUTE": ""}, "worker", "--stop-at-end")
+    assert refusal.returncode
+    assert re.search("billing.*evidence relay", refusal.stderr)
     on_apache.publish([exposure("ada", 0)])
     on_apache.with_settings(reroute=True).read_to_end()
     assert problems(on_apache) == [warning]

@@ -14,7 +14,7 @@ COPY_ORDER: Final = """
 
 UNIT_EVENT_KEY: Final = """
     CASE
-        WHEN event_id IS NULL THEN hash(kind, event, guardrail, event_time, "values", attributes)
+        WHEN event_id IS NULL THEN hash(kind, event, guardrail, event_time, "values", attributes, checksum)
         ELSE hash(kind, event, guardrail, event_id)
     END
 """

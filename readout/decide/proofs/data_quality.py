@@ -67,7 +67,8 @@ def prove_data_quality(assessment: CandidateAssessment) -> Proof:
         *_metric_objections(assessment, metrics),
     ]
     is_complete = not (_has_deleted_data(assessment) or assessment.observed.losses.is_lake_late)
-    remark = "" if doubts else describe_doubted_ids(assessment)
+    remarks = ["" if doubts else describe_doubted_ids(assessment), _describe_equal_events(assessment)]
+    remark = " ".join(filter(None, remarks))
     return Proof("evidence", _summarise(assessment, metrics), objections, is_complete, remark)
 
 
@@ -178,6 +179,16 @@ def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | Ratio
         counts = join_names(f"{count:,} {_EXCUSES[excuse]}" for excuse, count in excused.items())
         text += f" {records} that do not matter: {counts}."
     return text
+
+
+def _describe_equal_events(assessment: CandidateAssessment) -> str:
+    count = assessment.observed.losses.equal_events
+    if not count:
+        return ""
+    return (
+        f"Dropped as copies: {count_of(count, 'event')} without an eventId, with the content and time of another. "
+        "If such events are distinct, give each an eventId."
+    )
 
 
 def _has_deleted_data(assessment: CandidateAssessment) -> bool:
