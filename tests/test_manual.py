@@ -68,7 +68,7 @@ def test_the_further_rules_can_be_pasted_into_that_flag_file() -> None:
     """Edits the text as a reader does, because a parsed file would hide a duplicate key."""
     added = re.findall(r"\| `(\w+: \{.+\})` \|", docs("signals"))
     [(old_line, new_line)] = re.findall(r"replace the line `(.+)` with\s`(.+)`", docs("signals"))
-    assert len(added) == 3
+    assert len(added) == 2
     assert old_line in flag_file()
 
     text = flag_file().replace(old_line, new_line)
