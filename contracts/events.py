@@ -32,7 +32,8 @@ from pydantic_core import PydanticCustomError
 from contracts.durations import Instant
 from contracts.times import MIN_TIME, format_time, parse_time
 from contracts.wire.columns import Kind
-from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
+from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
+from contracts.wire.markers import CALLS_FIELD
 
 HEARTBEAT_EVENT: Final = "ai_heartbeat"
 UNNAMED: Final = "none"
@@ -109,6 +110,30 @@ UNIT_ALONE: Final[dict[str, Any]] = {
 """The JSON Schema of an outcome or guardrail that names no flag."""
 _WITH_OR_WITHOUT_FLAG: Final[dict[str, Any]] = {"anyOf": [*_WITH_FLAG, UNIT_ALONE]}
 _METRICS_NAMED: Final[dict[str, Any]] = {"propertyNames": {"minLength": 1, "maxLength": 256}}
+_ERROR_TYPE: Final = "Why it failed: the error's class or status, such as RateLimitError or 429. Never its message."
+
+CallEnding = Literal["answered", "failed", "cancelled", "abandoned", "refused", "filtered", "truncated", "empty"]
+
+
+class ListedCall(BaseModel):
+    """One call of a model. A number that is absent is unknown."""
+
+    model_config = ConfigDict(
+        strict=True, frozen=True, extra="forbid", alias_generator=to_camel, allow_inf_nan=False, defer_build=True
+    )
+
+    model: Name | None = Field(None, description="The model that was called, as its response names it.")
+    helper: bool | None = Field(None, description="Whether the call is no step to the answer, such as an embedding.")
+    ending: CallEnding | None = Field(None, description="How the call ended. Defaults to answered.")
+    error_type: Name | None = Field(None, description=_ERROR_TYPE)
+    latency_ms: float | None = Field(None, description="How long the call took.")
+    input_tokens: float | None = Field(None, description="All input tokens, including cached tokens.")
+    cached_input_tokens: float | None = Field(None, description="The input tokens that were read from a cache.")
+    output_tokens: float | None = Field(None, description="All output tokens, including reasoning.")
+    estimated_cost: float | None = Field(None, description="What the call cost.")
+
+
+ListedCalls = Annotated[list[ListedCall], Field(max_length=MAX_LISTED_CALLS)]
 
 
 class _Event(BaseModel):
@@ -172,6 +197,7 @@ class Exposure(_Event):
     cancelled: bool | None = Field(
         None, description="Whether the request was cancelled before its answer was complete."
     )
+    error_type: Name | None = Field(None, description=_ERROR_TYPE)
     reason: Annotated[str, StringConstraints(max_length=1024)] | None = Field(
         None, description="Why the flag chose this variation."
     )
@@ -190,6 +216,9 @@ class Outcome(_Event):
 
     user_request_id: Name | Number | None = Field(
         None, description="The request that the result is about. A number is also stored as a metric value."
+    )
+    listed_calls: ListedCalls | None = Field(
+        None, alias=CALLS_FIELD, description="In a call outcome: the model calls that its totals add up, in order."
     )
 
     @property

@@ -10,6 +10,9 @@ COST_FIELD: Final = "estimatedCost"
 FAULT_FIELDS: Final = ("refused", "filtered", "truncated", "empty")
 """The boolean fields that make an answer unusable."""
 
+ABANDONED_FIELD: Final = "abandoned"
+"""True if the user stopped reading the answer. It is not among `CALL_FIELDS`, because a cart can be abandoned too."""
+
 StepRule = Literal["add", "span", "last"]
 """How the values of a request's steps become the request's value.
 
@@ -22,7 +25,7 @@ _STEP_RULES: Final[Mapping[str, StepRule]] = {
     **dict.fromkeys(FAULT_FIELDS, "last"),
 }
 
-CALL_FIELDS: Final = (*_STEP_RULES, "timeToFirstTokenMs", "hedged")
+CALL_FIELDS: Final = (*_STEP_RULES, "timeToFirstTokenMs", "cachedInputTokens", "hedged")
 """All standard fields of a call outcome. `contracts.wire.spellings` has their other spellings."""
 
 

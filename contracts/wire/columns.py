@@ -63,6 +63,8 @@ EVENT: Final = pa.schema(
         pa.field("origin_partition", pa.int32()),
         pa.field("settings", _DICTIONARY),  # exposures: a JSON object of texts
         pa.field("user_request_id", pa.string()),  # only those of exposures group attempts into requests
+        pa.field("error_type", pa.string()),  # exposures
+        pa.field("listed_calls", pa.string()),  # outcomes: `evidence.calls`, as JSON
     ]
 )
 

@@ -16,13 +16,15 @@ from collections.abc import Set as AbstractSet
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from pydantic import ConfigDict, TypeAdapter, ValidationError
 from pydantic_core import from_json
 
 from contracts.durations import Instant
-from contracts.events import MODELS, Event, Outcome
+from contracts.events import MODELS, Event, ListedCalls, Outcome
 from contracts.times import UNSET_TIMES, epoch_time, format_time
 from contracts.wire.columns import Kind
-from contracts.wire.limits import MAX_NAME_LENGTH
+from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH
+from contracts.wire.markers import CALLS_FIELD
 from contracts.wire.numeric_ids import guess_event_id
 from contracts.wire.spellings import canonical_field
 
@@ -41,6 +43,7 @@ _MAX_EXACT_INT: Final = 2**53  # doubles skip whole numbers beyond it
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 _YES_OR_NO: Final = {"": None, "1": True, "0": False, **_BOOLEANS}
+_LISTED_CALLS: Final = TypeAdapter[ListedCalls | None](ListedCalls | None, config=ConfigDict(defer_build=True))
 
 
 class OddField(NamedTuple):
@@ -318,6 +321,16 @@ def _read_cancelled(value: Json, odd: list[OddField]) -> bool | None:
     return None
 
 
+def _read_listed_calls(value: Json, odd: list[OddField]) -> Json:
+    """Ignore the whole list if any part is unreadable. The outcome's totals then stand, so no cost is lost."""
+    try:
+        _LISTED_CALLS.validate_python(value, strict=True)
+    except ValidationError:
+        odd.append(OddField(CALLS_FIELD, f"not a list of up to {MAX_LISTED_CALLS:,} calls that match the JSON Schema"))
+        return None
+    return value
+
+
 def _text_reader(max_length: int, name: str) -> FieldReader:
     """Return a reader that ignores anything but a text of up to `max_length` characters."""
 
@@ -349,6 +362,8 @@ _SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
     "segments": _read_segments,
     "cancelled": _read_cancelled,
     "reason": _text_reader(_MAX_REASON_LENGTH, "reason"),
+    "errorType": _text_reader(MAX_NAME_LENGTH, "errorType"),
+    CALLS_FIELD: _read_listed_calls,
     "traceId": _text_reader(MAX_NAME_LENGTH, "traceId"),
     REQUEST_ID: _text_reader(MAX_NAME_LENGTH, REQUEST_ID),
 }

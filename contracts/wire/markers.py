@@ -47,5 +47,8 @@ Relays up to 0.11.0 did not write this marker. Their version is the time of the 
 OWN_TIME_MARKERS: Final = (SEQUENCE_MARKER, DELETED_MARKER, MOVED_MARKER)
 """A version with one of these markers keeps its own time."""
 
+CALLS_FIELD: Final = "evidence.calls"
+"""The list of an attempt's model calls, in its call outcome. It is no number, so it has a column of its own."""
+
 UNREADABLE_PREFIX: Final = "evidence.unreadable."
 """Precedes the name of a field whose value was not a number."""

@@ -39,6 +39,8 @@ class AuditedEvent:
     checksum: int | None = None
     settings: str | None = None
     user_request_id: str | None = None
+    error_type: str | None = None
+    listed_calls: str | None = None
     headers: Headers = ()
 
     @property

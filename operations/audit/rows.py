@@ -43,6 +43,7 @@ _COPIED_COLUMNS: Final = (
     *("model_route", "prompt_version", "retrieval_profile", "fallback_used", "failed"),
     *("guardrail", "severity", "confirmed", "contract_version"),
     *("event_id", "checksum", "assignment_unit", "cancelled", "trace_id", "settings", "user_request_id"),
+    *("error_type", "listed_calls"),
 )
 _copied_cells: Final = attrgetter(*_COPIED_COLUMNS)
 

@@ -342,8 +342,8 @@ def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
     """
     for name, expected in expected_row.items():
         actual = row[name]
-        if name in {"trace_id", "settings"} and actual is None:  # earlier versions ignored the field
-            continue
+        if name in {"trace_id", "settings", "error_type", "listed_calls"} and actual is None:
+            continue  # earlier versions ignored the field
         if name == "is_dead_letter" and actual is None:  # before lake format 7
             continue
         if name == "is_dead_letter" and row["reason"] == "late" and VERSION_MARKER in row["values"]:

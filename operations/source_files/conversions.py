@@ -12,8 +12,10 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from contracts.times import UNSET_TIMES, epoch_time, parse_time, to_datetime
+from contracts.wire.forms import FIELD_READERS
+from contracts.wire.markers import CALLS_FIELD
 from operations.source_files.fields import Conversion, FieldOrigin
-from operations.source_files.record_paths import TYPE_FIELD
+from operations.source_files.record_paths import TYPE_FIELD, elements_of
 
 Absence = Literal["no_value", "not_in_map", "wrong_type"]
 
@@ -63,7 +65,12 @@ Converter = Callable[[Any], Any]
 
 def make_converter(name: str, origin: FieldOrigin) -> Converter:
     """Return the function that converts a record's value for the event field `name`."""
-    by_field = {"segments": _to_segments, "attributes": _to_attributes, "settings": _to_attributes}
+    by_field = {
+        "segments": _to_segments,
+        "attributes": _to_attributes,
+        "settings": _to_attributes,
+        CALLS_FIELD: _to_listed_calls,
+    }
     convert = _to_identifier if name in IDENTIFIER_FIELDS else by_field.get(name, _to_scalar)
     if name == "timestamp":
         zone = origin.zone if isinstance(origin, Conversion) else None
@@ -120,6 +127,18 @@ def _to_attributes(value: object) -> object:
     if not isinstance(value, Mapping):
         return _WRONG_TYPE
     return {str(name): text for name, part in value.items() if name != TYPE_FIELD and (text := as_text(part))}
+
+
+def _to_listed_calls(value: object) -> object:
+    """Copy a list only if workers can read it, so that no other field, such as a prompt, is published."""
+    elements = elements_of(value)
+    if not all(isinstance(element, Mapping) for element in elements):
+        return _WRONG_TYPE
+    calls = [
+        {name: _to_scalar(part) for name, part in element.items() if name != TYPE_FIELD and part not in (None, "")}
+        for element in elements
+    ]
+    return _WRONG_TYPE if FIELD_READERS["outcome"][CALLS_FIELD](calls, []) is None else calls
 
 
 def _multiply(factor: float, convert: Converter, value: object) -> object:

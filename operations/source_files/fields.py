@@ -17,6 +17,7 @@ from contracts.events import Name
 from contracts.flag_files.reader import FieldProblem, field_problem
 from contracts.metrics.conditions import WhereValue
 from contracts.wire.columns import Kind
+from contracts.wire.markers import CALLS_FIELD
 from contracts.wire.spellings import EVENT_FIELDS
 from contracts.yaml.lines import YamlFile, read_yaml
 from operations.source_files.record_paths import lists_in
@@ -250,7 +251,7 @@ def _check_field_names(entry: EventEntry) -> Iterator[FieldProblem]:
             fix = f"did you mean {alike[0]}?" if alike else f"write {ATTRIBUTE_PREFIX}{name}, or move it to an outcome"
             yield (block, name), f"is not a field of {entry.kind}s; {fix}"
 
-    for name in ("eventId", "timestamp", "attributes", *({"settings"} & known)):
+    for name in ("eventId", "timestamp", "attributes", *({"settings", CALLS_FIELD} & known)):
         if name in entry.set:
             yield ("set", name), "cannot be a constant; move it to fields, with a path"
 

@@ -131,6 +131,7 @@ class NameCombinations(dict[tuple[Any, ...], int]):
 
 
 _HEADER: Final = EVENT.field("headers").type.value_type
+_encode_json: Final = msgspec.json.Encoder().encode
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,9 +193,13 @@ def build_event_batch(
             columns["fallback_used"] = pa.array([struct.fallback_used for struct in structs], pa.bool_())
             columns["failed"] = pa.array([struct.failed for struct in structs], pa.bool_())
             columns["cancelled"] = pa.array([struct.cancelled for struct in structs], pa.bool_())
+            columns["error_type"] = _rare_text_column([struct.error_type for struct in structs])
             columns["settings"] = _json_column([struct.settings for struct in structs])
         case "outcome":
             columns["values"] = _metric_column(structs, reader)
+            columns["listed_calls"] = _rare_text_column(
+                [None if struct.listed_calls is None else _encode_json(struct.listed_calls) for struct in structs]
+            )
         case "guardrail":
             columns["values"] = _uniform_map_column(
                 ("value",), np.array([struct.value for struct in structs], dtype=np.float64)
@@ -265,6 +270,10 @@ def _json_column(maps: Sequence[dict[str, str] | None]) -> pa.DictionaryArray:
         return pa.nulls(len(maps), EVENT.field("settings").type)
     encode = msgspec.json.Encoder(order="sorted").encode
     return pa.array([encode(texts) if texts else None for texts in maps], pa.string()).dictionary_encode()
+
+
+def _rare_text_column(texts: Sequence[str | bytes | None]) -> pa.StringArray:
+    return pa.array(texts, pa.string()) if any(texts) else pa.nulls(len(texts), pa.string())
 
 
 def _list_column(lists: Sequence[list[str] | None]) -> pa.ListArray:

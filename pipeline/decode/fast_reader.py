@@ -15,9 +15,10 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_args, 
 import msgspec
 from pydantic import StringConstraints
 
-from contracts.events import MODELS, Event, EventTime, Number, Outcome
+from contracts.events import MODELS, Event, EventTime, ListedCall, ListedCalls, Number, Outcome
 from contracts.times import format_time
 from contracts.wire.columns import Kind
+from contracts.wire.limits import MAX_LISTED_CALLS
 from contracts.wire.spellings import canonical_field
 
 Struct = Any  # a struct made at run time: fields of the model in snake_case, and `metric_0`, `metric_1`, ...
@@ -103,6 +104,8 @@ class FastReader:
         fields = {name: getattr(event, name) for name in type(event).model_fields}
         if event.timestamp is not None:
             fields["timestamp"] = format_time(event.timestamp, "microseconds")
+        if calls := fields.get("listed_calls"):
+            fields["listed_calls"] = [_CallStruct(**dict(call)) for call in calls]
         metrics = event.metrics if isinstance(event, Outcome) else {}
         fields |= {f"metric_{i}": metrics[name] for i, name in enumerate(self.metrics) if name in metrics}
         return self.wide_struct(**fields, others={name: metrics[name] for name in metrics if name not in self.metrics})
@@ -170,6 +173,8 @@ def _to_msgspec_type(hint: Any) -> Any:  # noqa: ANN401 -- types are values here
         msgspec_type = str  # `contracts.times` later parses the whole column at once
     elif hint == Number:
         msgspec_type = bool | float
+    elif hint == ListedCalls:
+        msgspec_type = Annotated[list[_CallStruct], msgspec.Meta(max_length=MAX_LISTED_CALLS)]  # type: ignore[valid-type]
     elif origin is Annotated:
         msgspec_type = Annotated[_to_msgspec_type(arguments[0]), _length_constraint(*arguments[1:])]
     elif origin in (Union, UnionType):
@@ -178,7 +183,7 @@ def _to_msgspec_type(hint: Any) -> Any:  # noqa: ANN401 -- types are values here
         msgspec_type = dict[_to_msgspec_type(arguments[0]), _to_msgspec_type(arguments[1])]  # type: ignore[misc]
     elif origin is tuple and arguments[1:] == (...,):
         msgspec_type = list[_to_msgspec_type(arguments[0])]  # type: ignore[misc]
-    elif origin is Literal or hint in (str, bool, NoneType):
+    elif origin is Literal or hint in (str, bool, float, NoneType):
         msgspec_type = hint
     else:
         raise TypeError(f"no struct field reads {hint} as its model does")
@@ -192,3 +197,13 @@ def _length_constraint(*constraints: object) -> msgspec.Meta:
         ):
             return msgspec.Meta(min_length=minimum, max_length=maximum)
     raise TypeError(f"no struct field checks {constraints} as its model does")
+
+
+_CallStruct: Final = msgspec.defstruct(
+    "ListedCall",
+    [(name, _to_msgspec_type(info.annotation), None) for name, info in ListedCall.model_fields.items()],
+    rename="camel",
+    forbid_unknown_fields=True,
+    omit_defaults=True,
+    gc=False,
+)

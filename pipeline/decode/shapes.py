@@ -21,6 +21,7 @@ from contracts.times import MAX_TIME, MIN_TIME, parse_time
 from contracts.wire.columns import Kind
 from contracts.wire.forms import FIELD_READERS, Json, as_text, is_number, is_other_kind, standardize
 from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
+from contracts.wire.markers import CALLS_FIELD
 from contracts.wire.spellings import canonical_field
 from pipeline.decode.envelopes import EnvelopeContent, InvalidRecord, open_envelope
 from pipeline.decode.validator import choose_event_id, implied_time
@@ -34,7 +35,9 @@ _MAX_ID_LENGTH: Final = min(MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH)
 _VARYING: Final = frozenset({"unitId", "eventId", "timestamp", "value"})
 """Fields that differ in every record, and whose values may be wrong."""
 
-_DESCRIPTIVE: Final = frozenset({"attributes", "settings", "segments", "reason", "traceId", "userRequestId"})
+_DESCRIPTIVE: Final = frozenset(
+    {"attributes", "settings", "segments", "reason", "traceId", "userRequestId", "errorType", CALLS_FIELD}
+)
 """Fields that never make a record invalid. Neither do custom fields."""
 
 

@@ -66,8 +66,8 @@ def _encode(events: pa.Table) -> list[bytes]:
 def _to_json_cells(cells: pa.ChunkedArray, column: str) -> list[Any]:
     if column == "attributes":
         return [attributes or None for attributes in _to_dicts(cells)]
-    if column == "settings":
-        return [settings and msgspec.Raw(settings) for settings in _to_list(cells)]
+    if column in {"settings", "listed_calls"}:
+        return [text and msgspec.Raw(text) for text in _to_list(cells)]
     return _to_list(cells)
 
 

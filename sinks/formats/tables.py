@@ -78,7 +78,7 @@ EVENTS: Final = pa.schema(
         *_event_fields("contract_version", "trace_id"),
         *_event_fields("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
         _GENERATION,
-        *_event_fields("settings", "user_request_id"),
+        *_event_fields("settings", "user_request_id", "error_type", "listed_calls"),
     ]
 )
 
@@ -95,7 +95,7 @@ UNJOINED: Final = pa.schema(
         _GENERATION,
         *_event_fields("trace_id", "settings"),
         pa.field("is_dead_letter", pa.bool_()),
-        *_event_fields("user_request_id"),
+        *_event_fields("user_request_id", "error_type", "listed_calls"),
     ]
 )
 
@@ -121,7 +121,7 @@ UNIT_EVENTS: Final = pa.schema(
         _PARTITION,
         *_event_fields("offset", "record_time"),
         _GENERATION,
-        *_event_fields("trace_id", "user_request_id", "checksum"),
+        *_event_fields("trace_id", "user_request_id", "checksum", "listed_calls"),
     ]
 )
 

@@ -129,6 +129,8 @@ class MentionEraser:
             "trace_id": self.erase,
             "user_request_id": self.erase,
             "settings": self._erase_json,
+            "error_type": self.erase,
+            "listed_calls": self._erase_json,
             "key": lambda key: _as_text(key, self.erase_value),
             "headers": lambda headers: [
                 {"key": self.erase(header["key"]), "value": _as_text(header["value"], self.erase)} for header in headers

@@ -47,6 +47,8 @@ def test_an_exposure_becomes_a_row() -> None:
         "failed": None,
         "trace_id": None,
         "settings": None,
+        "error_type": None,
+        "listed_calls": None,
         "user_request_id": None,
         "cancelled": None,
         "origin_generation": None,

@@ -21,7 +21,7 @@ def blocks(language: str) -> list[str]:
 
 @pytest.mark.parametrize(
     ("kind", "example"),
-    list(zip(("exposure", "outcome", "guardrail", "outcome"), blocks("json"), strict=True)),
+    list(zip(("exposure", "outcome", "outcome", "guardrail", "outcome"), blocks("json"), strict=True)),
 )
 def test_the_examples_are_valid_events(kind: Kind, example: str) -> None:
     decoded = decode(kind, a_record(example.encode()))
@@ -45,7 +45,7 @@ def test_the_records_in_envelopes_are_valid(sample: str) -> None:
 
 def test_every_field_is_in_a_table() -> None:
     names = re.findall(r"^\| (`.*?) \| (?:required|recommended|optional)", PAGE, re.MULTILINE)
-    listed = set(re.findall(r"`(\w+)`", "\n".join(names)))
+    listed = set(re.findall(r"`([\w.]+)`", "\n".join(names)))
     assert listed == {str(info.alias) for model in MODELS.values() for info in model.model_fields.values()}
 
 

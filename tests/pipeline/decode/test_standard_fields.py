@@ -32,6 +32,8 @@ VALUES = {
     "fallbackUsed": [True, "true"],
     "failed": [True, 1],
     "cancelled": [True],
+    "errorType": ["RateLimitError", 429],
+    "evidence.calls": [[{"model": "a", "inputTokens": 3}], []],
     "reason": ["rule"],
     "settings": [{"effort": "low"}],
     "userRequestId": ["r1", 3],
