@@ -170,9 +170,12 @@ class LakeIndex:
                 behind.append((number, inputs))
 
         has_time = start_timer()  # only now, so that heavy traffic cannot starve the earlier days
+        has_advanced = False
         for number, inputs in behind:
-            if self.state.swept_at is not None and has_time() and updates[number].first_known_hour():
+            may_advance = self.state.swept_at is not None and (has_time() or not has_advanced)
+            if may_advance and updates[number].first_known_hour():
                 updates[number].run(0, erasure, has_time)
+                has_advanced = True
             self._indexed[number] = inputs, IndexedShard.of(updates[number])
 
         shards = [self._indexed[number][1] for number in updates]

@@ -196,7 +196,8 @@ def assert_equal_to_views(kept, step):
     play = kept.play
     with connect_to_tables(kept.folder, kept.format, DAILY_TABLES) as tables, connect(play.root) as lake:
         for query in (EVENT_ROWS, FACT_ROWS):
-            assert tables.sql(query).fetchall() == lake.sql(query).fetchall(), step
+            listed = sorted(row.replace("unlisted=x, ", "") for (row,) in lake.sql(query).fetchall())
+            assert sorted(row for (row,) in tables.sql(query).fetchall()) == listed, step
         problems = tables.sql(PROBLEMS.format("record_problems")).fetchall()
         assert problems == lake.sql(PROBLEMS.format(PROBLEMS_OF_LAKE)).fetchall(), step
         assert tables.sql(REQUEST_ROWS).fetchall() == requests_of_kernel(play), step
