@@ -104,6 +104,7 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 	$(BIN)/python -m benchmarks.speed.export 2 --hours 27 --minutes 5 --flags 50
 	$(BIN)/python -m benchmarks.speed.export 1 --bucket --minutes 10
 	$(BIN)/python -m benchmarks.speed.export_age
+	$(BIN)/python -m benchmarks.speed.export_growth
 	$(BIN)/python -m benchmarks.speed.neighbours 500 --hours 1 --partitions 12
 	$(BIN)/python -m benchmarks.speed.closes
 	$(BIN)/python -m benchmarks.speed.live 200 2000
@@ -127,6 +128,7 @@ bench-small: venv ## check in a few minutes that the main benchmarks still run; 
 	$(BIN)/python -m benchmarks.speed.fourth_week 1 --days 3
 	$(BIN)/python -m benchmarks.speed.export 1 --minutes 0.5 --partitions 2
 	$(BIN)/python -m benchmarks.speed.export_age --days 1 2 --partitions 2 --rounds 2
+	$(BIN)/python -m benchmarks.speed.export_growth --events 10000 70000
 	$(BIN)/python -m benchmarks.speed.neighbours 5 --hours 0.2 --partitions 1 --workers 1 --minutes 1.5
 	$(BIN)/python -m benchmarks.speed.end_to_end --rounds 1 --units 5000
 	$(BIN)/python -m benchmarks.speed.client_latency 1
