@@ -166,7 +166,8 @@ def test_a_correction_of_the_relay_is_no_doubt(tmp_path, close):
     play = Play(tmp_path)
     for day, unit, variation in play.units(0, 2, 100):
         play.call(day, unit, variation, eventId="ticket")
-        play.call(day, unit, variation, eventId="ticket", **{VERSION_MARKER: 1})
+        correction = {"event": "done", "solved": True, "cost": 1, "eventId": "ticket", VERSION_MARKER: 1}
+        play.send("outcomes", day + 60 * SECOND, unit, variation, **correction)
     assert evidence(play.read(close=close)).endswith("no record is missing.")
 
 

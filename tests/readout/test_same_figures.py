@@ -19,6 +19,8 @@ FIGURES = ("units", "metrics", "segments", "periods", "proofs", "checks", "trend
 
 def figures(result):
     document = to_builtins(result)
+    for proof in document["proofs"]:  # repeated records are reported
+        proof["text"], _, _ = proof["text"].partition(" Dropped as copies")
     return {name: document[name] for name in FIGURES}
 
 

@@ -424,6 +424,14 @@ FIXES = {
         r"all exposures of a request the same (\w+)",
         name_requests,
     ),
+    "feedback with another ID": Fix(
+        "feedback_without_request",
+        HEALTHY.sending(setting("exposure", "userRequestId", lambda sent: f"of-{sent.unit}")).sending(
+            setting("outcome", "userRequestId", lambda sent: f"OF-{sent.unit}")
+        ),
+        r"Send exactly the (\w+) of the request's exposure",
+        lambda site, name: site.sending(setting("outcome", name, lambda sent: f"of-{sent.unit}")),
+    ),
     "a second evaluation": Fix(
         "switched_variation",
         planted("outcomes evaluate the flag again"),
