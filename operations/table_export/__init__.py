@@ -9,7 +9,7 @@ export and a deleted file need no recovery of their own.
 | `export`, `process`, `metrics` | one export; the process that repeats it; that process's metrics |
 | `specs` | the tables and their columns |
 | `index/` | what is known of the lake without reading it |
-| `hours/`, `rows/` | the tables with a file per hour: which files are due, and their rows. `hours/tables.py` lists them. |
+| `hours/`, `rows/` | the tables with a file per hour: their inputs, the due files, and their rows |
 | `comparisons/` | `units`, `unit_metrics` and `results` |
 | `erasure` | the promise of `evidence forget` |
 | `destination/` | the folder, and its two formats |
