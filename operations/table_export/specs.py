@@ -113,7 +113,7 @@ PROBLEMS: Final = TableSpec(
 
 UNITS: Final = TableSpec("units", _texts("flag_key experiment_key state") | UNIT_COLUMNS)
 
-UNIT_METRICS: Final = TableSpec("unit_metrics", _texts("flag_key experiment_key candidate") | VALUE_COLUMNS)
+UNIT_METRICS: Final = TableSpec("unit_metrics", _texts("flag_key experiment_key candidate") | VALUE_COLUMNS, version=2)
 
 RESULTS: Final = TableSpec(
     "results",

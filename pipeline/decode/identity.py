@@ -45,12 +45,12 @@ def identify(
 
 
 def without_plain_checksums(unit_events: pa.RecordBatch, is_undated: Booleans) -> pa.RecordBatch:
-    """Keep the checksums of events without a flag only where they hold a position.
+    """Remove the checksums of the events without a flag that have a timestamp but no ID.
 
-    Other such events are copies if their content is equal, whatever their bytes.
+    Such events are copies if their content is equal, whatever their bytes.
     """
-    is_positioned = is_undated & np.asarray(unit_events["event_id"].is_null(), np.bool_)
-    return _with_checksums(unit_events, pa.array(unit_events["checksum"].to_numpy(), mask=~is_positioned))
+    is_plain = ~is_undated & np.asarray(unit_events["event_id"].is_null(), np.bool_)
+    return _with_checksums(unit_events, pa.array(unit_events["checksum"].to_numpy(), mask=is_plain))
 
 
 def _with_checksums(events: pa.RecordBatch, checksums: pa.Array) -> pa.RecordBatch:

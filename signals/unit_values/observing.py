@@ -150,7 +150,7 @@ def _duplicate_keys(events: pa.Table) -> Integers:
         return keys
 
     content = _integers(events["checksum"])
-    if not _has_flag(events):  # these have a checksum only if they have no timestamp
+    if not _has_flag(events):  # without an ID, these have a checksum only if they have no timestamp
         content = hash_rows(content, _hash_maps(events["attributes"]))
     content_keys = hash_rows(to_microseconds(events["event_time"]), content, _hash_maps(events["values"]))
     return np.where(keys != 0, keys, content_keys)

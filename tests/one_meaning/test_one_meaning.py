@@ -14,6 +14,7 @@ from pydantic.alias_generators import to_snake
 
 from contracts.flag_files.fields import MetricDefinition, RatioDefinition
 from contracts.metrics.aggregates import AGGREGATES
+from contracts.metrics.traits import is_unknown_without_field
 from contracts.times import to_microseconds
 from operations.results.api import open_lake
 from signals.backtest import read_history
@@ -83,6 +84,9 @@ def test_facts_match_the_reference_model(drawn):
     rows = ask(drawn, "FROM metrics_route QUALIFY row_number() OVER (PARTITION BY unit_id ORDER BY window_start) = 1")
     for metric in drawn.play.contract().fact_metrics:
         filled = [row | {metric.name: metric.missing} if row[metric.name] is None else row for row in rows]
+        if is_unknown_without_field(metric):  # a fact has no value both without the event and without its field
+            known = Model(drawn, metric.name, model.FACTS).values()
+            filled = [row for row in filled if row[metric.name] or (row["unit_id"], row["variation"]) in known]
         assert column(filled, metric.name) == expected(drawn, metric.name, model.FACTS), metric
 
 
@@ -211,8 +215,16 @@ def test_request_rules_and_their_queries_match_the_reference_model(drawn, rule):
     assert_threshold(drawn, signal, len(units), fmean(map(aggregate, units.values())))
 
 
-def test_severe_issues_and_missing_telemetry_see_all_events_with_a_flag(drawn):
+def test_severe_issues_and_missing_telemetry_see_all_their_events(drawn):
     checks = of_candidate(drawn, "guardrail")
+    exposures = sorted((event for event in drawn.events if event.source == "exposure"), key=lambda event: event.time)
+    for check in (event for event in drawn.events if event.source == "guardrail" and not event.variation):
+        recent = [
+            exposure.variation
+            for exposure in exposures
+            if exposure.unit == check.unit and -model.EARLINESS <= check.time - exposure.time < 3 * HOUR
+        ]
+        checks += [check] * (recent[-1:] == ["candidate"])
     reports = {
         (each.unit, each.time)
         for each in checks
