@@ -114,7 +114,9 @@ def priced(variation, draw, free):
     return {"estimatedCost": 1.5, "outputTokens": 200} if draw < 0.5 else {"estimatedCost": 0} | free
 
 
-@pytest.mark.parametrize(("aggregate", "fix"), [("mean", "missing"), ("sum", "missing"), ("each", "default")])
+@pytest.mark.parametrize(
+    ("aggregate", "fix"), [("mean", "missing"), ("sum", "missing"), ("last", "missing"), ("each", "default")]
+)
 def test_a_cost_of_zero_beside_output_tokens_is_doubted_until_the_model_is_declared_free(tmp_path, aggregate, fix):
     cost = metric("estimatedCost", "mean", aggregate, "decrease", event="ai_model_call")
     play = bill(tmp_path, cost, lambda variation, draw: priced(variation, draw, {"output_tokens": 200}))
@@ -141,3 +143,13 @@ def test_cache_hits_and_calls_without_output_are_free(tmp_path, free):
     cost = metric("estimatedCost", "mean", "mean", "decrease", event="ai_model_call")
     play = bill(tmp_path, cost, lambda variation, draw: priced(variation, draw, free))
     assert row(play.read(), "spend").verdict == "better"
+
+
+def test_the_last_cost_is_not_doubted_for_earlier_events_without_one(tmp_path):
+    play = guarded(tmp_path, spend=metric("estimatedCost", "mean", "last", "decrease", event="billed", margin="10%"))
+    for day, unit, variation, rate in better(play, count=1_200):
+        play.call(day, unit, variation, rate)
+        if variation == "candidate":
+            play.send("outcomes", day + MINUTE, unit, variation, event="billed", isPending=True)
+        play.send("outcomes", day + 2 * MINUTE, unit, variation, event="billed", estimatedCost=2, outputTokens=200)
+    assert play.read().proposal == "expand"

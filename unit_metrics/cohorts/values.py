@@ -9,7 +9,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import Metric
-from contracts.metrics.traits import declares_missing, is_expense
+from contracts.metrics.traits import declares_missing, doubts_free_calls, is_expense
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.measuring import ONLY_UNREADABLE
@@ -79,11 +79,12 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
     is_read = ~np.isnan(total)
     if metric.missing is not None:
         total = np.where(is_read | is_unreadable, total, metric.missing)
+    may_lack_terms = needs_every_value(metric) or doubts_free_calls(metric)
     values = GroupValues(
         is_due,
         is_read,
         total,
-        share_without_field=group.metric_column(metric.name, "_lacking") if needs_every_value(metric) else None,
+        share_without_field=group.metric_column(metric.name, "_lacking") if may_lack_terms else None,
         reports=None if events is None else ReportingCounts(events, group.answers(metric.window, per_step=per_step)),
         failures=RequestFailures(group["unanswered"], group["requests"]),
     )

@@ -186,13 +186,13 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
             total = np.where(has_unreadable & (known.sizes == 0), ONLY_UNREADABLE, total)
         yield "", total
 
+    lacking = []
     if needs_every_value(metric) or may_ignore_zeros(metric):
-        with_field = in_window.count(~np.isnan(readings[column.name])) if has_steps else known.sizes
-        if doubts_free_calls(metric):
-            with_field = with_field - in_window.count(
-                _is_marked(readings, "is_unpriced") & (readings[column.name] == 0)
-            )
-        yield "_lacking", np.divide(read_counts - with_field, np.maximum(read_counts, 1), dtype=np.float32)
+        lacking.append(read_counts - (in_window.count(~np.isnan(readings[column.name])) if has_steps else known.sizes))
+    if doubts_free_calls(metric):
+        lacking.append(in_window.count(_is_marked(readings, "is_unpriced") & (readings[column.name] == 0)))
+    if lacking:
+        yield "_lacking", np.divide(sum(lacking), np.maximum(read_counts, 1), dtype=np.float32)
     if column.may_report_calls:
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
 
