@@ -135,7 +135,9 @@ def test_a_gateway_that_names_no_flag_is_doubted_too(tmp_path):
         play.call(day, unit, variation, rate)
         fields = priced(variation, play.rng.random(), {"outputTokens": 200})
         play.send("outcomes", day + MINUTE, unit, None, event="gateway", **fields)
-    assert row(play.read(), "spend").verdict == "unfit"
+    result = play.read()
+    assert row(result, "spend").verdict == "unfit"
+    assert "If the model is free, add missing: 0" in said(result)
 
 
 @pytest.mark.parametrize("free", [{"outputTokens": 0}, {"outputTokens": 200, "modelCalls": 0}])

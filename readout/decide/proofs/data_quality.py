@@ -9,6 +9,7 @@ from typing import Final
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.metrics.traits import (
     absent_event_fix,
+    doubts_free_calls,
     free_fix,
     needs_prices,
     needs_usage,
@@ -455,6 +456,8 @@ def _missing_data_objection(
     missing_share = 1 - missing.shares.actual
 
     cost_part = _find_cost_part(assessment, metric)
+    if cost_part is None and missing.kind == "fields":  # a gateway's own event may have a cost of 0 too
+        cost_part = next((index for index, part in enumerate(metric.parts) if doubts_free_calls(part)), None)
     cause = _MISSING_DATA_CAUSES[missing.kind]
     if missing.kind in {"values", "zeros"} and failed_share > missing_share / 2:
         cause = Cause.LACKS_ANSWERS
