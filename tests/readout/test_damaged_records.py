@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.readout.damage import SECOND, DamagePlay, waive_as_advised
 from tests.support.readout.releases import MODELS, row, said
+from tests.support.readout.scenarios import UNSAFE, check
 
 pytestmark = pytest.mark.slow
 
@@ -244,3 +245,16 @@ def test_the_readout_says_why_open_dead_letters_do_not_matter(tmp_path):
         "1 of an event that no metric reads, 2 from outside their unit's metric windows, "
         "1 of a variation outside the test, 1 of another flag and 1 without the flag or a unit of the test."
     ) in next(proof.text for proof in play.read().proofs if proof.name == "evidence")
+
+
+@pytest.mark.parametrize(("variations", "step"), [(["candidate"], "pause"), (["control", "candidate"], "expand")])
+def test_the_window_of_another_guardrails_metric_excuses_no_rejected_finding(tmp_path, variations, step):
+    play = DamagePlay(tmp_path)
+    play.edit(metrics=play.fields["metrics"] | {"unsafe": UNSAFE})
+    for day, unit, variation in play.better_users():
+        check(play, day, unit, None, is_unsafe=False)
+        if variation in variations:
+            finding = play.event(day + 0.1, unit, None, flagKey=None, guardrail="leak", value=True, severity="critical")
+            play.publish(day + 0.1, unit, finding, "guardrails")
+    play.call(play.now + 0.5, "last", "control")
+    assert play.read().next_step == step

@@ -49,18 +49,19 @@ placed AS (
 ),
 judged AS (
     -- A row is a rejected event. Records that nothing identifies count one by one.
-    SELECT *,
+    SELECT *, names_metric AND NOT fits_metric AND met IS NOT NULL AS misses_metric,
         CASE
             WHEN EXISTS (FROM other_flags WHERE flag_key = placed.flag_key AND variation = placed.variation) THEN 'foreign'
             WHEN has_copy THEN 'copied'
-            WHEN is_long_after OR (names_metric AND NOT fits_metric AND met IS NOT NULL) THEN 'outside'
+            -- A severe finding counts after the metric windows too.
+            WHEN is_long_after OR (misses_metric AND kind <> 'guardrail') THEN 'outside'
             WHEN is_early AND kind = 'outcome' AND NOT is_other_kind THEN 'outside' -- but an exposure could have been the entry
             -- A metric window may outlast the spans, and an undated record may be published after them, as by a judge.
             WHEN NOT is_in_spans AND if(is_undated, kind <> 'exposure' AND NOT is_early AND time < followed_until, fits_metric) IS NOT TRUE
                 THEN 'outside'
             WHEN why IS NOT NULL THEN 'waived'
             -- Before its unit's entry, an unknown variation may be `off`, or a misspelling in the true entry.
-            WHEN if(names_flag, is_early AND stated IS NULL AND variation IS NOT NULL, NOT names_metric) THEN 'stray'
+            WHEN if(names_flag, is_early AND stated IS NULL AND variation IS NOT NULL, NOT names_metric OR misses_metric) THEN 'stray'
             ELSE 'missing'
         END AS standing
     FROM placed
