@@ -1,6 +1,7 @@
 /** Measures the model calls of the Vercel AI SDK, whose middleware sees one format for all providers. */
 
 import { subscribe } from "node:diagnostics_channel";
+import { errorType } from "./errors.ts";
 import { readFees } from "./fees.ts";
 import type { Reply, Role } from "./reply.ts";
 import type { Request } from "./request.ts";
@@ -14,12 +15,10 @@ interface Part {
   toolName?: string;
   providerExecuted?: boolean;
   modelId?: string;
-  response?: { modelId?: string };
+  error?: unknown;
+  response?: { modelId?: string; body?: { service_tier?: string } };
   finishReason?: { unified?: string; raw?: string };
-  providerMetadata?: {
-    openai?: { serviceTier?: string };
-    google?: { groundingMetadata?: { webSearchQueries?: string[] } };
-  };
+  providerMetadata?: ByProvider;
   usage?: {
     inputTokens?: { total?: number; cacheRead?: number; cacheWrite?: number };
     outputTokens?: { total?: number };
@@ -27,8 +26,11 @@ interface Part {
   };
 }
 
+/** The options or metadata of a call, under a key such as `openai`, `azure` or `vertex`. */
+type ByProvider = Record<string, { serviceTier?: unknown; groundingMetadata?: unknown } | undefined>;
+
 interface Call {
-  params: { abortSignal?: AbortSignal };
+  params: { abortSignal?: AbortSignal; providerOptions?: ByProvider };
   model: { modelId: string };
 }
 
@@ -131,13 +133,15 @@ export class AiSdk {
 }
 
 async function attempt<T>(request: Request, role: Role, call: Call, send: () => PromiseLike<T>): Promise<[T, Reply]> {
+  request.seesAllCalls ||= role === "step";
   try {
     const result = await request.awaitModel(send());
     const reply = request.add(role);
     reply.usage.model = call.model.modelId;
+    reply.askedTier = tierIn(call.params.providerOptions);
     return [result, reply];
   } catch (error) {
-    if (role === "step") request.failAttempt(error, call.params.abortSignal);
+    request.failObservedCall(role, error, { model: call.model.modelId, signal: call.params.abortSignal });
     throw error;
   }
 }
@@ -149,6 +153,7 @@ function observe(stream: ReadableStream, request: Request, reply: Reply, onEnd: 
     async pull(controller) {
       const { done, value } = await request.awaitModel(reader.read()).catch((error) => {
         request.noteActivity();
+        reply.errorType ??= errorType(error);
         onEnd("broken");
         throw error;
       });
@@ -181,7 +186,7 @@ function read(part: Part, reply: Reply): void {
   for (const block of Array.isArray(part.content) ? [part, ...part.content] : [part]) readContent(block, reply);
   reply.usage.model = modelId || response?.modelId || reply.usage.model;
   reply.isIntermediate ||= type === "tool-input-start";
-  reply.failed ||= type === "error";
+  if (type === "error") reply.fail(errorType(part.error));
   if (delta) reply.noteOutput();
   if (!finishReason?.unified) {
     if (finishReason || type === "finish") reply.finishUnread(); // from another version of the SDK
@@ -201,8 +206,17 @@ function read(part: Part, reply: Reply): void {
     outputTokens: usage?.outputTokens?.total,
     cacheReadTokens: usage?.inputTokens?.cacheRead,
     cacheWriteTokens: usage?.inputTokens?.cacheWrite,
-    serviceTier: providerMetadata?.openai?.serviceTier,
+    serviceTier: tierIn(providerMetadata) ?? response?.body?.service_tier,
   });
   readFees(usage?.raw, reply);
-  if (providerMetadata?.google?.groundingMetadata?.webSearchQueries?.length) reply.unlistedFee = "grounding";
+  for (const metadata of Object.values(providerMetadata ?? {})) {
+    const grounding = metadata?.groundingMetadata as { webSearchQueries?: string[] } | undefined;
+    if (grounding?.webSearchQueries?.length) reply.unlistedFee = "grounding";
+  }
+}
+
+function tierIn(byProvider: ByProvider = {}): string | undefined {
+  const tiers = Object.values(byProvider).map((fields) => fields?.serviceTier);
+  const names = tiers.map((tier) => (tier as { type?: unknown } | undefined)?.type ?? tier); // Bedrock's is an object
+  return names.find((name) => typeof name === "string");
 }

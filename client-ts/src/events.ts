@@ -2,6 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import type { Assignment, Id, Route } from "./assignments.ts";
+import type { ListedCall } from "./bills.ts";
 import type { Kind, Message } from "./publisher.ts";
 
 export type Metrics = Record<string, number | boolean | null | undefined>;
@@ -35,6 +36,7 @@ export interface Guardrail extends EventOptions {
 export interface Exposure extends Route {
   fallbackUsed: boolean;
   ending: "answered" | "failed" | "cancelled";
+  errorType?: string;
   settings: Record<string, string>;
 }
 
@@ -51,6 +53,7 @@ export function exposure(assignment: Assignment, ran: Exposure, options: EventOp
     retrievalProfile: optionalText(ran.retrievalProfile, "retrievalProfile", report) ?? "none",
     fallbackUsed: ran.fallbackUsed,
     failed: ran.ending === "failed" || undefined,
+    errorType: ran.ending === "failed" ? ran.errorType : undefined,
     cancelled: ran.ending === "cancelled" || undefined,
     settings: unlessEmpty(ran.settings),
     reason: optionalText(assignment.reason, "reason", report, 1024),
@@ -88,6 +91,17 @@ export function outcome(
   const valid = validOptions(options, report);
   const fields = { ...Object.fromEntries(values), ...versionField(options?.version, valid, report) };
   return encode("outcome", unit, event, { ...valid, eventId: valid.eventId ?? newId }, fields, report);
+}
+
+/** Builds the outcome with a run's measurements, without those that are unknown. Its options are valid. */
+export function callOutcome(
+  assignment: Assignment,
+  { metrics, calls }: { metrics: Metrics; calls?: ListedCall[] },
+  options: EventOptions,
+): Message {
+  const values = Object.entries(metrics).filter(([, value]) => isValue(value));
+  const fields = { ...Object.fromEntries(values), "evidence.calls": calls };
+  return encode("outcome", assignment, "ai_model_call", options, fields, () => {}); // the exposure reports odd fields
 }
 
 /** Returns false for a metric without a value. Throws for an invalid metric. */

@@ -5,6 +5,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { AiSdk, type Middleware } from "./ai-sdk.ts";
 import { type Assignment, type Assignments, asList, type Id, promisedRoute } from "./assignments.ts";
+import { finishReason } from "./errors.ts";
 import * as events from "./events.ts";
 import { unfinished } from "./exit.ts";
 import { HeartbeatSchedule } from "./heartbeats.ts";
@@ -94,8 +95,10 @@ export class Evidence {
       return followed;
     };
     const onError = (error: unknown) => {
-      request.fail(error);
-      request.end();
+      request.failHandler(error);
+      if (finishReason(error))
+        release(); // the response's bill may still be being read
+      else request.end();
       throw error;
     };
     try {
@@ -191,24 +194,16 @@ export class Evidence {
       this.#publisher.skip("not_executed", "use evidence.middleware(), run.answered() or run.executed() in the run");
       return;
     }
+    const at = new Date();
+    let measured: ReturnType<Request["measure"]> | undefined;
     this.#publish<Assignment>(assignment, (known) => {
+      measured ??= request.measure(this.#pricing);
       this.#heartbeats.noteExposure(known.flagKey, Date.now());
       const { eventId } = ids;
+      const names = ids.end(known);
       return [
-        events.exposure(
-          known,
-          request.exposure(),
-          { ...ids.end(known), eventId, at: request.beganAt },
-          this.#reportOdd,
-        ),
-        events.outcome(
-          known,
-          "ai_model_call",
-          request.measure(this.#pricing),
-          {},
-          `${eventId}.call`,
-          ignoreUnknownValue,
-        ),
+        events.exposure(known, request.exposure(), { ...names, eventId, at: request.beganAt }, this.#reportOdd),
+        events.callOutcome(known, measured, { eventId: `${eventId}.call`, userRequestId: names.userRequestId, at }),
       ];
     });
     const isUnassigned = !asList(assignment).every(Boolean);
@@ -240,9 +235,6 @@ export class Evidence {
     }
   }
 }
-
-/** A measurement that is unknown is NaN. That is no fault of the service. */
-const ignoreUnknownValue: events.Report = () => {};
 
 /** Returns whether the condition came true in time. The pauses grow, because in an outage many requests wait. */
 async function until(condition: () => boolean, timeoutMs: number): Promise<boolean> {

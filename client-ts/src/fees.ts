@@ -1,4 +1,4 @@
-/** Reads what a provider's usage report bills beyond plain tokens. */
+/** Reads what a provider's usage report says of its price, apart from the counts, which genai-prices reads. */
 
 import type { Reply } from "./reply.ts";
 
@@ -7,20 +7,31 @@ type Json = any;
 
 const TICKS_PER_DOLLAR = 1e10;
 
-/** Reads a `usage` as OpenAI, Anthropic, Gemini or a gateway has sent it. */
+/** Reads a `usage` as OpenAI, Anthropic, Gemini, Bedrock or a gateway has sent it. */
 export function readFees(report: Json, reply: Reply): void {
   if (!report) return;
+  reply.report = report;
   reply.usage.cost = statedCost(report) ?? reply.usage.cost;
-  reply.usage.serviceTier ??= report.service_tier ?? undefined;
-  reply.extras.cache_write_1h_tokens = report.cache_creation?.ephemeral_1h_input_tokens;
-  reply.extras.input_audio_tokens =
-    report.prompt_tokens_details?.audio_tokens ??
-    report.promptTokensDetails?.find((part: Json) => part.modality === "AUDIO")?.tokenCount;
-  reply.extras.output_audio_tokens = report.completion_tokens_details?.audio_tokens;
+  reply.usage.serviceTier ??=
+    report.service_tier ?? report.serviceTier ?? report.trafficType?.replace("ON_DEMAND_", "") ?? undefined;
+  reply.speed = report.speed ?? undefined;
 
-  // Anthropic bills fast mode, further models and context compaction at other rates.
-  if (report.speed === "fast") reply.unlistedFee = "fast mode";
+  // Anthropic bills further models and context compaction at other rates.
   if (report.iterations?.some((step: Json) => step.type !== "message")) reply.unlistedFee = "a compaction or fallback";
+  const details = report.input_tokens_details ?? report.prompt_tokens_details;
+  if (details?.cache_write_tokens_details?.ttl_12h_tokens) reply.unlistedFee = "a cache write for 12 hours";
+}
+
+/** Returns the provider and API flavor under which genai-prices reads a usage report, and the field that holds it. */
+export function formatOf(report: Json): [providerId: string, flavor: string, root: string] | undefined {
+  if (typeof report !== "object" || !report) return undefined;
+  if ("promptTokenCount" in report) return ["google", "default", "usageMetadata"];
+  if ("inputTokens" in report) return ["aws", "default", "usage"];
+  if ("prompt_tokens" in report) return "completion_tokens" in report ? ["openai", "chat", "usage"] : undefined;
+  if (!("input_tokens" in report && "output_tokens" in report)) return undefined;
+  return "input_tokens_details" in report || "total_tokens" in report
+    ? ["openai", "responses", "usage"]
+    : ["anthropic", "default", "usage"];
 }
 
 /** Returns the cost in US dollars that OpenRouter, Perplexity or xAI adds to the usage. */

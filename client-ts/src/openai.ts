@@ -1,5 +1,6 @@
 /** Measures what the openai package returns: chat completions, completions and responses, whole or streamed. */
 
+import { errorType, finishReason } from "./errors.ts";
 import { readFees } from "./fees.ts";
 import type { Reply, Role } from "./reply.ts";
 import type { Request } from "./request.ts";
@@ -48,6 +49,14 @@ export function awaitHeaders(call: Json, request: Request): void {
 
 function followApiPromise(call: Json, request: Request, role: Role): void {
   const parse = call.parse.bind(call);
+  let copy: Response | undefined;
+  // At the token limit, `chat.completions.parse` throws an error that lacks the response, and so its bill.
+  const parseOrCopy = () =>
+    parse().catch((error: unknown) => {
+      if (!copy || !finishReason(error)) throw error;
+      request.claim(error);
+      return copy.json();
+    });
   const asResponse = call.asResponse.bind(call);
   let wantsRawResponse = false;
   let isMeasured = false;
@@ -60,7 +69,8 @@ function followApiPromise(call: Json, request: Request, role: Role): void {
   };
 
   call.parse = () => {
-    measureOnce(parse);
+    if (isMeasured) parse().catch((error: unknown) => finishReason(error) && request.claim(error));
+    measureOnce(parseOrCopy);
     return parse(); // the package caches the result
   };
   call.asResponse = () => {
@@ -68,14 +78,19 @@ function followApiPromise(call: Json, request: Request, role: Role): void {
     return asResponse();
   };
   call.responsePromise
-    .then(({ response }: Json) => measureOnce(wantsRawResponse || isJson(response) ? () => response : parse))
+    .then(({ response, options }: Json) => {
+      const isParsed = options?.__metadata?.helperMethod === "chat.completions.parse";
+      if (isMeasured && isParsed && !response.bodyUsed) copy = response.clone();
+      measureOnce(wantsRawResponse || isJson(response) ? () => response : parse);
+    })
     .catch(() => measureOnce(parse));
 }
 
 function followPromise(promise: PromiseLike<unknown>, request: Request, role: Role): void {
   const release = request.hold(() => true);
   const onValue = (value: unknown) => measure(value, request, role);
-  const onError = (error: unknown) => role === "step" && request.failAttempt(error);
+  const model = role === "step" ? request.route.modelRoute : undefined;
+  const onError = (error: unknown) => request.failObservedCall(role, error, { model });
   promise.then(onValue, onError).then(release, release);
 }
 
@@ -86,7 +101,7 @@ function isJson(response: Response): boolean {
 /** Reads a copy of a JSON body. A stream is left unread, because a copy would keep the service from cancelling it. */
 function readHttp(response: Response, request: Request, role: Role): void {
   if (!response.ok) {
-    if (role === "step") request.failAttempt(undefined);
+    request.failObservedCall(role, response);
   } else if (isJson(response) && !response.bodyUsed) {
     const unlessMalformed = (error: unknown) => (error instanceof SyntaxError ? undefined : Promise.reject(error));
     followPromise(response.clone().json().catch(unlessMalformed), request, role);
@@ -124,9 +139,17 @@ class ChunkReader {
 
   interrupt(error: unknown, signal?: AbortSignal): void {
     if (this.reply?.isComplete) return;
-    if (this.reply) this.reply.failed ||= !signal?.aborted;
-    const wasReplaced = this.reply && this.reply !== this.#request.replies.step.at(-1); // as by a retry
-    if (this.#role === "step" && !wasReplaced) this.#request.failAttempt(error, signal);
+    if (!this.reply) {
+      this.#request.failObservedCall(this.#role, error, { signal });
+      return;
+    }
+
+    this.#request.claim(error);
+    const reason = finishReason(error);
+    if (reason) this.reply.finish(reason);
+    else if (!signal?.aborted) this.reply.fail(errorType(error));
+    const wasReplaced = this.reply !== this.#request.replies.step.at(-1); // as by a retry
+    if (this.#role === "step" && !wasReplaced && !reason) this.#request.failAttempt(error, signal);
   }
 
   leave(): void {
@@ -180,7 +203,7 @@ function awaitingModel(chunks: AsyncIterator<unknown>, request: Request): AsyncI
 function followRunner(runner: Json, request: Request, role: Role): void {
   if (runner.ended) {
     for (const completion of runner.allChatCompletions?.() ?? [undefined]) readWhole(completion, request.add(role));
-    if (runner.errored && role === "step") request.failAttempt(undefined);
+    if (runner.errored) request.failObservedCall(role, undefined);
     return;
   }
 
@@ -202,6 +225,14 @@ function followRunner(runner: Json, request: Request, role: Role): void {
     };
   }
 
+  // A listener for errors would keep the runner from reporting an error that the service ignores.
+  let error: unknown;
+  const emit = runner._emit?.bind(runner);
+  runner._emit = (name: string, ...values: unknown[]) => {
+    if (name === "error") error = values[0];
+    return emit?.(name, ...values);
+  };
+
   const reader = new ChunkReader(request, role, () => true);
   let hasCompletion = earlierCompletions.length > 0;
   for (const name of ["chunk", "event"]) runner.on(name, (chunk: unknown) => reader.read(chunk));
@@ -212,7 +243,7 @@ function followRunner(runner: Json, request: Request, role: Role): void {
   });
   runner.on("end", () => {
     if (runner.errored && !hasReaderLeft)
-      reader.interrupt(undefined, runner.aborted ? runner.controller?.signal : undefined);
+      reader.interrupt(error, runner.aborted ? runner.controller?.signal : undefined);
     else if (reader.reply && hasReaderLeft) reader.leave();
     else if (reader.reply) reader.finish();
     else if (!hasCompletion) request.add(role).finishUnread();
@@ -320,15 +351,16 @@ function readTimings({ cache_n = 0, prompt_n = 0, predicted_n }: Json, reply: Re
 }
 
 function readUsage(usage: Json, reply: Reply): void {
-  const inputTokens = usage.prompt_tokens ?? usage.input_tokens;
+  const { cache_read_input_tokens: cacheReads, cache_creation_input_tokens: cacheWrites } = usage;
+  const inputTokens = usage.prompt_tokens ?? usage.input_tokens + (cacheReads ?? 0) + (cacheWrites ?? 0); // Anthropic's are apart
   const outputTokens = usage.completion_tokens ?? usage.output_tokens ?? 0; // embeddings have none
   if (!inputTokens && !outputTokens) return; // gateways fill in zeros if the provider reports nothing
   const details = usage.prompt_tokens_details ?? usage.input_tokens_details;
   Object.assign(reply.usage, {
     inputTokens,
     outputTokens: Math.max(outputTokens, usage.total_tokens - inputTokens || 0), // some count reasoning only in the total
-    cacheReadTokens: details?.cached_tokens,
-    cacheWriteTokens: details?.cache_write_tokens,
+    cacheReadTokens: details?.cached_tokens || cacheReads || undefined,
+    cacheWriteTokens: details?.cache_write_tokens || cacheWrites || undefined,
   });
   readFees(usage, reply);
 }

@@ -1,7 +1,7 @@
 /** A model's rates per token, derived from genai-prices, whose own calculation takes most of a measured call's time. */
 
 export type Counts = Record<string, number | undefined>;
-export type Calculate = (counts: Counts) => { total_price: number; model_price: object } | null | undefined;
+export type Calculate = (counts: Counts) => { total_price: number; model_price: object };
 
 const UNITS = ["input_tokens", "output_tokens", "cache_read_tokens", "cache_write_tokens"] as const;
 type Tokens = Record<(typeof UNITS)[number], number>;
@@ -16,25 +16,22 @@ export class Rates {
   readonly #tierStarts: number[];
   readonly #byTier = new Map<number, (tokens: Tokens) => number>();
 
-  /** Returns undefined if the price list lacks the model. */
-  static of(calculate: Calculate): Rates | undefined {
-    const listed = calculate({ input_tokens: 1 })?.model_price;
-    return listed && new Rates(calculate, listed);
-  }
-
-  private constructor(calculate: Calculate, listed: object) {
+  constructor(calculate: Calculate) {
     this.#calculate = calculate;
-    this.#listed = listed;
-    const tiers: { start: number }[] = Object.values(listed).flatMap((price) => price?.tiers ?? []);
+    this.#listed = calculate({ input_tokens: 1 }).model_price;
+    const tiers: { start: number }[] = Object.values(this.#listed).flatMap((price) => price?.tiers ?? []);
     this.#tierStarts = tiers.map((tier) => tier.start);
   }
 
   /** Returns the price in US dollars. Bills with `extras`, such as web searches, are left to genai-prices. */
   price(tokens: Tokens, extras: Counts): number | undefined {
-    const billed = Object.entries(extras).filter(([, amount]) => amount);
+    const hasReasoningRate = "output_reasoning_mtok" in this.#listed;
+    const billed = Object.entries(extras).filter(
+      ([unit, amount]) => amount && (hasReasoningRate || unit !== "output_reasoning_tokens"),
+    );
     if (extras.web_searches && !("web_searches_kcount" in this.#listed)) return undefined;
     if (billed.length || tokens.cache_read_tokens + tokens.cache_write_tokens > tokens.input_tokens)
-      return this.#calculate({ ...tokens, ...Object.fromEntries(billed) })?.total_price;
+      return this.#calculate({ ...tokens, ...Object.fromEntries(billed) }).total_price;
 
     const tierStart = Math.max(0, ...this.#tierStarts.filter((start) => start < tokens.input_tokens));
     const price = this.#byTier.get(tierStart) ?? this.#derive(tierStart);
@@ -43,7 +40,7 @@ export class Rates {
   }
 
   #derive(tierStart: number): (tokens: Tokens) => number {
-    const total = (counts: Tokens) => this.#calculate(counts)?.total_price ?? Number.NaN;
+    const total = (counts: Tokens) => this.#calculate(counts).total_price;
     const step = 1000; // a single token's price would drown in rounding errors
     const base = { input_tokens: tierStart + step, output_tokens: 0, cache_read_tokens: 0, cache_write_tokens: 0 };
     const basePrice = total(base);

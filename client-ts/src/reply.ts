@@ -37,8 +37,15 @@ const ENDINGS = new Map(
 );
 
 export class Reply {
+  readonly role: Role;
   usage: Usage = {};
-  /** Billed quantities besides plain tokens, under the names that genai-prices uses. */
+  /** The usage in the provider's own format. */
+  report?: unknown;
+  /** The service tier that was requested. The provider may serve another. */
+  askedTier?: string;
+  /** Anthropic's option for fast mode. */
+  speed?: string;
+  /** Billed quantities that `report` lacks, under the names that genai-prices uses. */
   readonly extras: Record<string, number | undefined> = {};
   /** Something that was billed and has no list price, in words. */
   unlistedFee?: string;
@@ -48,6 +55,10 @@ export class Reply {
   ending?: Ending;
   isComplete = false;
   failed = false;
+  /** Why the call failed: an error's class, an HTTP status or a finish reason. */
+  errorType?: string;
+  /** The model of the route when the call was made, for a call whose response names none. */
+  triedModel?: string;
   /** Whether its format is known, so that a stream without a finish reason must have been cut. */
   isRecognised = false;
   /** Whether the user's answer is still to come, as after a tool call. */
@@ -57,6 +68,17 @@ export class Reply {
   /** Whether text or media for the user arrived; undefined if the client cannot see the content. */
   hasContent?: boolean;
   callsTool = false;
+
+  constructor(role: Role, triedModel?: string) {
+    this.role = role;
+    this.triedModel = triedModel;
+  }
+
+  /** Whether the call failed before any output or usage, and so cost nothing. */
+  get isUnbilled(): boolean {
+    const { inputTokens, cost } = this.usage;
+    return this.failed && this.firstTokenAt === undefined && !this.hasContent && (inputTokens ?? cost) === undefined;
+  }
 
   /** Whether the model finished without text, media, a tool call or a refusal, and no filter explains that. */
   get isEmpty(): boolean {
@@ -78,6 +100,11 @@ export class Reply {
     this.callsTool = this.isIntermediate = true;
   }
 
+  fail(errorType: string | undefined): void {
+    this.failed = true;
+    this.errorType ??= errorType;
+  }
+
   noteOutput(): void {
     this.firstTokenAt ??= performance.now();
   }
@@ -96,7 +123,7 @@ export class Reply {
   noteNativeReason(reason: unknown): void {
     if (this.ending !== "finished") return;
     this.ending = ENDINGS.get(String(reason).toLowerCase()) ?? this.ending;
-    this.failed ||= this.ending === "failed";
+    if (this.ending === "failed") this.fail(String(reason));
   }
 
   /** Records a finish reason. An unknown reason completes the reply, but its ending is unknown. */
@@ -106,7 +133,7 @@ export class Reply {
     const ending = callsTool ? "finished" : ENDINGS.get(name);
     this.isComplete = true;
     if (callsTool) this.noteToolCall();
-    this.failed ||= ending === "failed";
+    if (ending === "failed") this.fail(reason);
     this.ending ??= ending; // a refusal is followed by a normal stop
     if (this.ending) return;
     warnOnce(

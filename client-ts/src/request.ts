@@ -1,6 +1,8 @@
 /** The state of one user request: its route, its replies, and how and when it ends. */
 
 import type { Route } from "./assignments.ts";
+import { type ListedCall, listCall, MAX_LISTED_CALLS, totalsOf } from "./bills.ts";
+import { errorType, finishReason, isAbort, isTimeout } from "./errors.ts";
 import type { Exposure, Metrics } from "./events.ts";
 import type { Pricing } from "./prices.ts";
 import { Reply, type Role } from "./reply.ts";
@@ -17,6 +19,8 @@ export class Request {
   readonly startedAt = performance.now();
   readonly settings: Record<string, string> = {};
   readonly replies: Record<Role, Reply[]> = { step: [], helper: [] };
+  /** Whether a middleware sees all model calls, so that any other error is no failed call. */
+  seesAllCalls = false;
   route: Route;
   /** Whether the service has reported the route explicitly. */
   isReported = false;
@@ -26,6 +30,12 @@ export class Request {
   #answer?: Reply;
   /** Why the last attempt was interrupted, if it was. */
   #problem?: Interruption;
+  /** Whether that interruption is among the calls, so that an error which wraps it is no further call. */
+  #isProblemListed = false;
+  #errorType?: string;
+  /** The replies and the calls that gave none, in order. */
+  readonly #calls: Reply[] = [];
+  readonly #listedErrors = new WeakSet<object>();
   readonly #promised: Route;
   readonly #allowsEmpty: boolean;
   #activeAt = this.startedAt;
@@ -75,11 +85,13 @@ export class Request {
   }
 
   add(role: Role): Reply {
-    const reply = new Reply();
+    const reply = new Reply(role, role === "step" ? this.route.modelRoute : undefined);
+    this.#calls.push(reply);
     this.replies[role].push(reply);
     if (role === "step") {
       this.#answer = reply;
-      this.#problem = this.#repliedAt = undefined;
+      this.#problem = this.#errorType = this.#repliedAt = undefined;
+      this.#isProblemListed = false;
     }
     this.noteActivity();
     return reply;
@@ -88,17 +100,56 @@ export class Request {
   report(route: Route): void {
     this.route = route;
     this.isReported = true;
-    this.#answer = this.#problem = undefined;
+    this.#answer = this.#problem = this.#errorType = undefined;
+    this.#isProblemListed = false;
     this.noteActivity();
   }
 
-  /** Records the error of an attempt. A timeout is a failure, even if it arrives through an abort signal. */
+  /** Records that an attempt was interrupted. */
   fail(error: unknown, signal?: AbortSignal): void {
-    const wasAborted = signal?.aborted || /AbortError/.test(namesOf(error));
-    const hasTimedOut = isTimeout(error) || isTimeout(signal?.reason);
-    if (hasTimedOut) this.#problem = "error";
-    else this.#problem ??= wasAborted ? "abort" : "error";
+    if (isTimeout(error) || isTimeout(signal?.reason)) this.#problem = "error";
+    else this.#problem ??= isAbort(error, signal) ? "abort" : "error";
+    if (!isAbort(error, signal)) this.#errorType ??= errorType(signal?.aborted ? signal.reason : error);
     this.noteActivity();
+  }
+
+  /** Records an error of the handler. It is a failed call, unless the client has already seen that call fail. */
+  failHandler(error: unknown): void {
+    const isKnown = this.#isProblemListed || this.seesAllCalls || this.#answer?.failed;
+    if (finishReason(error) || !(isKnown || this.#answer?.isComplete === false)) this.failCall("step", error);
+    else this.fail(error);
+  }
+
+  /** Records the error of a model call that gave no reply. Earlier replies were then only steps towards an answer. */
+  failCall(role: Role, error: unknown, { model, signal }: { model?: string; signal?: AbortSignal } = {}): void {
+    const isNew = this.claim(error);
+    const reason = finishReason(error);
+    if (reason) {
+      if (isNew) this.add(role).finish(reason);
+      return;
+    }
+
+    if (isNew && !isAbort(error, signal)) {
+      const failure = new Reply(role, model ?? (role === "step" ? this.route.modelRoute : undefined));
+      failure.fail(errorType(signal?.aborted ? signal.reason : error));
+      this.#calls.push(failure);
+      if (role === "step") this.#errorType = failure.errorType;
+    }
+    if (role === "step") this.failAttempt(error, signal);
+  }
+
+  /** Like `failCall`, for a call that the client has observed. What the SDK then throws may be another object. */
+  failObservedCall(...failure: Parameters<Request["failCall"]>): void {
+    this.failCall(...failure);
+    this.#isProblemListed ||= failure[0] === "step" && this.#problem === "error";
+  }
+
+  /** Returns whether the request sees this error for the first time, also as the cause of another error. */
+  claim(error: unknown): boolean {
+    if (!(error instanceof Error)) return true;
+    const isNew = !this.#listedErrors.has(error) && !this.#listedErrors.has(error.cause as object);
+    this.#listedErrors.add(error);
+    return isNew;
   }
 
   /** Records that the reader has cancelled a stream or left its loop. */
@@ -125,7 +176,7 @@ export class Request {
     }
   }
 
-  /** Records the error of a model call that gave no reply. Earlier replies were then only steps towards an answer. */
+  /** Records that a step has broken off. Earlier replies were then only steps towards an answer. */
   failAttempt(error: unknown, signal?: AbortSignal): void {
     if (this.#answer) this.#answer.isIntermediate = true;
     this.fail(error, signal);
@@ -210,29 +261,59 @@ export class Request {
       const others = new Set(models.filter((model) => model !== modelRoute));
       if (others.size) settings[name] = [...others].sort().join(",");
     }
-    return { ...this.route, modelRoute, fallbackUsed: this.fellBack, ending: this.ending, settings };
+    const errorType = answer?.errorType ?? this.#errorType;
+    return { ...this.route, modelRoute, fallbackUsed: this.fellBack, ending: this.ending, errorType, settings };
   }
 
-  /** Returns the metrics of all model calls. A total is unknown if any call's value is unknown. */
-  measure(pricing: Pricing): Metrics {
-    const replies = [...this.replies.step, ...this.replies.helper];
-    const usages = replies.map((reply) => reply.billedUsage);
-    const total = (parts: (number | undefined)[]) =>
-      parts.length || this.isCached ? parts.reduce((sum: number, part) => sum + (part ?? Number.NaN), 0) : undefined;
+  /** Returns the metrics of all model calls, and their list unless one call describes the request. */
+  measure(pricing: Pricing): { metrics: Metrics; calls?: ListedCall[] } {
+    const replies = this.#hasUnreadAnswer ? [...this.#calls, this.#unreadAnswer()] : this.#calls;
+    const calls = replies.map((reply) => listCall(reply, this.#endingOf(reply), pricing));
+    const billed = calls.filter((_, index) => !replies[index]?.isUnbilled);
+    const replyCount = this.replies.step.length + this.replies.helper.length;
     const since = (time = Number.NaN) => Math.round((time - this.startedAt) * 1000) / 1000;
     const ending = this.#answer?.failed ? undefined : this.#answer?.ending;
-    return {
+    const metrics = {
       latencyMs: since(this.endedAt),
       timeToFirstTokenMs: since(this.#answer?.firstTokenAt),
-      inputTokens: total(usages.map((usage) => usage.inputTokens)),
-      outputTokens: total(usages.map((usage) => usage.outputTokens)),
-      estimatedCost: total(replies.map((reply) => pricing.costOf(reply))),
-      modelCalls: total(usages.map(() => 1)),
+      ...(billed.length || this.isCached ? totalsOf(billed) : {}), // 0 would make failures look cheap
+      modelCalls: replyCount || this.isCached ? replyCount : undefined,
       refused: ending && ending === "refused",
       filtered: ending && ending === "filtered",
       truncated: ending && ending === "truncated",
       empty: ending || this.#isEmpty ? this.#isEmpty : undefined,
+      abandoned: (this.#answer && this.ending === "answered" && !this.#answer.isComplete) || undefined,
     };
+    return { metrics, calls: this.#needsList(calls) ? calls : undefined };
+  }
+
+  #needsList([first, ...others]: ListedCall[]): boolean {
+    if (!first) return this.isCached;
+    if (others.length) return others.length < MAX_LISTED_CALLS;
+    return Boolean(first.helper) || (first.ending === "cancelled") !== (this.ending === "cancelled");
+  }
+
+  /** Whether the service has reported the route of an answer, but no response or usage. */
+  get #hasUnreadAnswer(): boolean {
+    const last = this.replies.step.at(-1);
+    const isAnswerRead = last && (last === this.#answer || (last.isComplete && !last.failed && !last.isIntermediate));
+    return this.isReported && !this.isCached && !isAnswerRead && this.ending === "answered";
+  }
+
+  #unreadAnswer(): Reply {
+    const reply = new Reply("step", this.route.modelRoute);
+    reply.isComplete = true;
+    return reply;
+  }
+
+  /** Returns the `ending` of a listed call; undefined if it was answered. */
+  #endingOf(reply: Reply): string | undefined {
+    if (reply.failed) return "failed";
+    if (reply === this.#answer && this.#isEmpty) return "empty";
+    if (reply.isComplete) return reply.ending === "finished" ? undefined : reply.ending;
+    if (reply !== this.#answer) return reply.firstTokenAt === undefined ? "cancelled" : "abandoned";
+    if (this.ending === "failed") reply.errorType ??= this.#errorType;
+    return this.ending === "answered" ? "abandoned" : this.ending;
   }
 
   /** Returns an unassigned model that answered an earlier step, if the assigned model gave the final answer. */
@@ -247,13 +328,4 @@ export class Request {
 
 function modelsOf(replies: Reply[]): string[] {
   return replies.flatMap(({ failed, usage }) => (failed ? [] : (usage.model ?? [])));
-}
-
-/** Returns an error's name and class name, because all errors of the openai package have the name `Error`. */
-function namesOf(error: unknown): string {
-  return error instanceof Error ? `${error.name} ${error.constructor.name}` : "";
-}
-
-function isTimeout(error: unknown): boolean {
-  return error instanceof Error && /TimeoutError/.test(`${namesOf(error)} ${namesOf(error.cause)}`);
 }

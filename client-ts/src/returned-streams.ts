@@ -52,7 +52,7 @@ class StreamHold {
   }
 
   fail(error: unknown): void {
-    this.#request.fail(error);
+    this.#request.failHandler(error);
     this.#request.end();
   }
 

@@ -105,9 +105,15 @@ export class Run {
     }
   }
 
-  /** Reports that the user gets no answer although nothing is thrown, as when an agent reaches its last step. */
-  failed(): void {
-    this.#request.fail(undefined);
+  /**
+   * Reports that the user gets no answer unless another call follows, as when an agent reaches its last step.
+   *
+   * With an `error`, it reports a failed call that the client has not seen. `model` defaults to the route's model.
+   */
+  failed(error?: unknown, options?: { model?: string; helper?: boolean }): void {
+    checkOptions("run.failed()", options, ["model", "helper"]);
+    if (error === undefined) this.#request.fail(undefined);
+    else this.#request.failCall(options?.helper ? "helper" : "step", error, { model: options?.model });
   }
 
   #measure<T>(response: T, role: Role): T {

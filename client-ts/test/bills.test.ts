@@ -1,6 +1,7 @@
 /** What a run publishes is what the server has billed, or else it has no cost and a warning. With the real SDKs. */
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { createOpenAI } from "@ai-sdk/openai";
 import { calcPrice } from "@pydantic/genai-prices";
@@ -128,6 +129,96 @@ test("a provider's tool without a list price leaves the cost unknown, with a war
   const { wrapped, assertBilled } = service({ output: [search] });
   await assertBilled(1, () => generateText({ model: wrapped("responses"), prompt: "Rain?" }), Number.NaN);
   assert.equal(warnings.filter((text) => text.includes("has no list price")).length, 2);
+});
+
+const BILLS = readFileSync(new URL("../../tests/support/client/bills.ndjson", import.meta.url), "utf8");
+
+for (const line of BILLS.trim().split("\n")) {
+  const { name, model, response, bill } = JSON.parse(line);
+  test(`a response has its bill: ${name}`, async () => {
+    const published = new MemoryPublisher();
+    const evidence = new Evidence(published);
+    // Gemini and Bedrock are read only through the AI SDK, whose providers count the tokens and pass the usage on.
+    const usage = {
+      inputTokens: { total: bill.inputTokens },
+      outputTokens: { total: bill.outputTokens },
+      raw: response.usageMetadata ?? response.usage,
+    };
+    const doGenerate = async () => ({ usage, finishReason: { unified: "stop" } });
+    await evidence.run(assignment, async (run) =>
+      response.model
+        ? run.answered(response)
+        : evidence.middleware().wrapGenerate({ model: { modelId: model }, params: {}, doGenerate }),
+    );
+    const measured = Object.keys(bill).map((field) => [field, published.outcomes[0]?.[field] ?? null]);
+    const rounded = measured.map(([field, value]) => [field, value && Number(Number(value).toPrecision(9))]);
+    assert.deepEqual(Object.fromEntries(rounded), bill);
+  });
+}
+
+test("a tier that was asked for has no price unless the response confirms a tier", async () => {
+  const published = new MemoryPublisher();
+  const evidence = new Evidence(published);
+  const usage = { inputTokens: { total: 1000 }, outputTokens: { total: 100 } };
+  const call = { model: { modelId: "gpt-5" }, params: { providerOptions: { azure: { serviceTier: "priority" } } } };
+  for (const serviceTier of [undefined, "default", "priority"]) {
+    const result = { usage, finishReason: { unified: "stop" }, providerMetadata: { azure: { serviceTier } } };
+    await evidence.run(assignment, () =>
+      evidence.middleware().wrapGenerate({ ...call, doGenerate: async () => result }),
+    );
+  }
+  assert.deepEqual(
+    published.outcomes.map((outcome) => outcome.estimatedCost),
+    [undefined, 0.00225, 0.0045],
+  );
+});
+
+for (const style of ["awaited", "returned", "awaited first"]) {
+  test(`parse at the token limit is truncated (${style})`, async () => {
+    const choices = [{ index: 0, finish_reason: "length", message: { role: "assistant", content: '{"a' } }];
+    const usage = { prompt_tokens: 1000, completion_tokens: 100 };
+    const fetch = async () => Response.json({ object: "chat.completion", model: "gpt-4.1", choices, usage });
+    const sdk = new OpenAI({ baseURL: "http://127.0.0.1", apiKey: "dummy", maxRetries: 0, fetch });
+    const published = new MemoryPublisher();
+    const evidence = new Evidence(published);
+    const parse = () => sdk.chat.completions.parse(question);
+    const handlers: Record<string, (run: Run) => unknown> = {
+      awaited: async (run) => await run.answered(parse()),
+      returned: (run) => run.answered(parse()),
+      "awaited first": async (run) => run.answered(await parse()),
+    };
+    await assert.rejects(async () => evidence.run(assignment, (run) => handlers[style]?.(run)), /length limit/);
+    await evidence.flush();
+
+    const { truncated, modelCalls, estimatedCost } = published.outcomes[0] ?? {};
+    assert.equal(published.exposures[0]?.failed, undefined);
+    assert.deepEqual([truncated, modelCalls, estimatedCost], [true, 1, style === "awaited first" ? undefined : 0.0028]);
+  });
+}
+
+test("a failed call is listed once, and a run of over 1,000 calls keeps its totals", () => {
+  const published = new MemoryPublisher();
+  const evidence = new Evidence(published);
+  const handler = (run: Run) => {
+    run.failed(new RangeError("a secret"), { model: "small", helper: true });
+    const error = new TypeError("a secret");
+    run.failed(error, { model: "large" });
+    throw new Error("no answer", { cause: error });
+  };
+  assert.throws(() => evidence.run(assignment, handler));
+  assert.equal(published.exposures[0]?.errorType, "TypeError");
+  assert.deepEqual(published.outcomes[0]?.["evidence.calls"], [
+    { model: "small", helper: true, ending: "failed", errorType: "RangeError" },
+    { model: "large", ending: "failed", errorType: "TypeError" },
+  ]);
+
+  for (const count of [1000, 1001]) {
+    evidence.run(assignment, (run) => {
+      for (let step = 0; step < count; step++) run.executed({ modelRoute: "m" }, { cost: 1 });
+    });
+    const { estimatedCost, "evidence.calls": calls } = published.outcomes.at(-1) ?? {};
+    assert.deepEqual([estimatedCost, (calls as unknown[])?.length], [count, count > 1000 ? undefined : count]);
+  }
 });
 
 function costOf(model: string, usage: object) {

@@ -1,41 +1,94 @@
-"""Adds up the tokens and cost of a request's model calls. A total is unknown if any call's value is unknown."""
+"""Lists a request's model calls, and adds up their tokens and cost. A total is unknown if any call's value is."""
 
-from collections.abc import Iterable
+import math
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
+from evidence_client.events import MAX_NAME_LENGTH, NOT_USED, Body
 from evidence_client.guard import warn_once
-from evidence_client.prices import Prices, cost_of
+from evidence_client.prices import Prices, cost_of, load_list_prices
 from evidence_client.reading import ReplyReader
 from evidence_client.responses import ModelReply
+
+_TOTALS: Final = ("inputTokens", "cachedInputTokens", "outputTokens", "estimatedCost")
 
 
 @dataclass
 class Bill:
-    """The totals so far; None is unknown."""
+    """The calls so far."""
 
     prices: Prices | None
-    input_tokens: float | None = 0
-    output_tokens: float | None = 0
-    cost: float | None = 0
-    model_calls: float | None = 0
+    calls: list[Body] = field(default_factory=list)
+    """The elements of `evidence.calls`."""
+    billed: list[Body] = field(default_factory=list)
+    """The calls that count in the totals: all but those that failed before any output or usage."""
+    call_counts: list[int | None] = field(default_factory=list)
+    """The parts of `modelCalls`."""
+    has_cache_hit: bool = False
     gaps: list[str] = field(default_factory=list)
     """Why the cost is unknown, where an SDK has hidden model calls; each text includes the fix."""
 
-    def add(self, reader: ReplyReader, route: str | None, *, is_route_stated: bool) -> None:
-        """Add the calls of one response. `route` is the model of steps that name none, or only declare one."""
-        costs = []
-        for replies, model in ((reader.replies.steps, route), (reader.replies.helpers, None)):
+    def add(self, reader: ReplyReader, *, is_route_stated: bool, empty_reply: ModelReply | None) -> None:
+        """Add the calls of one response. With `is_route_stated`, its route overrides models that are only declared."""
+        calls_before = len(self.calls)
+        for replies, is_helper in ((reader.replies.steps, reader.is_helper), (reader.replies.helpers, True)):
+            route = None if is_helper else reader.route
             for reply in replies:
                 if reply.is_cache_hit:
+                    self.has_cache_hit = True
                     continue
-                self.input_tokens = _total([self.input_tokens, reply.usage.input_tokens])
-                self.output_tokens = _total([self.output_tokens, reply.usage.output_tokens])
-                self.model_calls = _total([self.model_calls, reply.model_calls])
-                if reader.cost is None:
-                    is_overridden = is_route_stated and reply.is_model_declared
-                    costs.append(self._price(reply, model if is_overridden else reply.usage.model or model))
-        self.cost = _total([self.cost, *(costs if reader.cost is None else [reader.cost])])
+                model = route if is_route_stated and reply.is_model_declared else reply.usage.model or route
+                ending = "empty" if reply is empty_reply else reader.ending_of(reply)
+                call = self.add_unread(model, ending, reply.error_type, is_helper=is_helper or reply.is_compaction)
+                self._measure(call, reader, reply, model)
+
+        if reader.cost is None:
+            return
+        if len(self.calls) == calls_before:  # the service says that its cache hit was not free
+            self.add_unread(reader.reply.usage.model).update(dict.fromkeys(_TOTALS, 0))
+        self.calls[-1]["estimatedCost"] = _as_cost(reader.cost)
+
+    def add_unread(
+        self, model: object, ending: str | None = None, error_type: str | None = None, *, is_helper: bool = False
+    ) -> Body:
+        """Add a call without tokens and cost, and return it."""
+        is_named = isinstance(model, str) and model != NOT_USED and 0 < len(model) <= MAX_NAME_LENGTH
+        call = {
+            "model": model if is_named else None,
+            "helper": is_helper or None,
+            "ending": ending,
+            "errorType": error_type if ending == "failed" else None,
+        }
+        self.calls.append(call)
+        self.billed.append(call)
+        return call
+
+    def totals(self) -> dict[str, float | None]:
+        """Return the totals. They are unknown if every call has failed, since 0 would make failures look cheap."""
+        totals: dict[str, float | None] = {}
+        if self.billed or self.has_cache_hit:
+            totals = {name: _total([call.get(name) for call in self.billed]) for name in _TOTALS}
+        if self.call_counts or self.has_cache_hit:
+            totals["modelCalls"] = _total(self.call_counts)
+        return totals
+
+    def listed_calls(self) -> list[Body]:
+        return [{name: value for name, value in call.items() if value is not None} for call in self.calls]
+
+    def _measure(self, call: Body, reader: ReplyReader, reply: ModelReply, model: str | None) -> None:
+        usage = reply.usage
+        if not reader.is_failure:
+            self.call_counts.append(reply.model_calls)
+        has_bill = usage.input_tokens is not None or reply.stated_cost is not None or reader.cost is not None
+        if reply.failed and not reply.has_output and not has_bill:
+            self.billed.pop()
+            return
+
+        call["inputTokens"] = usage.input_tokens
+        call["cachedInputTokens"] = None if usage.input_tokens is None else usage.cache_read_tokens
+        call["outputTokens"] = usage.output_tokens
+        # A cost that the service has passed for several calls is booked on the last of them.
+        call["estimatedCost"] = _as_cost(self._price(reply, model)) if reader.cost is None else 0
 
     def _price(self, reply: ModelReply, model: str | None) -> float | None:
         cost = cost_of(reply, model, self.prices)
@@ -45,17 +98,22 @@ class Bill:
         if reply.bill_gap:
             self.gaps.append(reply.bill_gap)
         elif reply.usage.output_tokens is not None:
+            extra = "" if load_list_prices() else "; for a vendor's prices, install the extra `prices`"
             warn_once(
                 f"a call of {model} has no cost, because a price is unknown; "
-                "pass prices= to Evidence or cost= to answered(); for a vendor's prices, install the extra `prices`"
+                f"pass prices= to Evidence or cost= to answered(){extra}"
             )
         elif reply.is_complete and not reply.failed and reply.usage.model:
             warn_once(f"a call of {model} has no cost, because it reports no usage; in a stream, set include_usage")
         return None
 
 
-def _total(parts: Iterable[Any]) -> float | None:
+def _as_cost(cost: Any) -> float | None:  # noqa: ANN401 - whatever the service has passed
     try:
-        return sum(part if isinstance(part, int) else float(part) for part in parts)
-    except (TypeError, ValueError):  # None, or a caller's cost that is no number
+        return float(cost) if math.isfinite(float(cost)) else None
+    except (OverflowError, TypeError, ValueError):
         return None
+
+
+def _total(parts: list[Any]) -> float | None:
+    return None if None in parts else sum(parts)

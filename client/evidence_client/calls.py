@@ -6,9 +6,10 @@ from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Final
 
+from evidence_client import errors
 from evidence_client.assignments import Route
 from evidence_client.bills import Bill
-from evidence_client.events import NOT_USED
+from evidence_client.events import MAX_LISTED_CALLS, NOT_USED, Body
 from evidence_client.prices import Prices
 from evidence_client.reading import ReplyReader
 from evidence_client.request_ids import RunIds
@@ -37,7 +38,7 @@ class CallState:
     """Whether the reported route's model takes precedence over the model in the answer."""
     fallback_used: bool = False
     readers: list[ReplyReader] = field(default_factory=list)
-    """A reader for each response, stream or result, including those of helper calls (see `Run.used`)."""
+    """A reader for each response, stream or result, including those of helper calls and of failed calls."""
     steps: list[ReplyReader] = field(default_factory=list)
     """The readers of what was passed to `Run.answered`."""
     answer_reader: ReplyReader | None = None
@@ -46,6 +47,9 @@ class CallState:
     replied_at: float | None = None
     """When the service gave the answer to its user, if it has reported that."""
     raised: type[BaseException] | None = None
+    has_failed_call: bool = False
+    """Whether the service has declared a failed call, and no answer since."""
+    last_error_type: str | None = None
     is_measured: bool = False
     has_exited: bool = False
     is_recorded: bool = False
@@ -69,6 +73,7 @@ class CallState:
         """
         self.reported = route
         self.names_model = True
+        self.has_failed_call = False
         if (self.failed or self.cancelled) and not self.is_empty:
             self.answer_reader = None
 
@@ -84,9 +89,9 @@ class CallState:
         self.is_cached = True
         self.is_measured = True
 
-    def add_helper(self) -> ReplyReader:
+    def add_reader(self, *, is_helper: bool) -> ReplyReader:
         self.is_measured = True
-        reader = ReplyReader(self.memory)
+        reader = ReplyReader(self.memory, is_helper=is_helper)
         self.readers.append(reader)
         return reader
 
@@ -97,6 +102,7 @@ class CallState:
         """
         previous = self.reported or promised
         self.names_model = False
+        self.has_failed_call = False
         self.replied_at = None
         self.reported = Route(
             previous.model_route or NOT_USED,
@@ -105,9 +111,48 @@ class CallState:
         )
 
         if self.answer_reader is None or not self.answer_reader.is_continued_by(response):
-            self.answer_reader = self.add_helper()
+            self.answer_reader = self.add_reader(is_helper=False)
+            self.answer_reader.route = self.reported.model_route
             self.steps.append(self.answer_reader)
         return self.answer_reader
+
+    def add_error(
+        self, error: BaseException, promised: Route, *, model: str | None = None, is_helper: bool = False
+    ) -> None:
+        """Record the call that has raised an error, once, however often the error is reported.
+
+        If the latest answer has failed or is unfinished, the error belongs to that answer, and is no further call.
+        """
+        if not errors.claim(error, self.memory.number):
+            return
+        if errors.finish_reason(error):
+            self._add_early_end(error, promised, is_helper=is_helper)
+            return
+
+        # A fallback's answer may have been passed before the failure is reported.
+        later = [*takewhile(lambda reader: reader.handled_error == id(error), reversed(self.readers))]
+        position = len(self.readers) - len(later)
+        latest = self.readers[position - 1] if position else None
+        if not is_helper:
+            self.last_error_type = errors.error_type(error)
+            if latest is not None and latest in self.steps and latest.awaits_error:
+                latest.read_error(error)
+                return
+
+        failure = ReplyReader(self.memory, is_helper=is_helper)
+        failure.is_failure = True
+        failure.route = (self.reported or promised).model_route
+        failure.reply.set_model(model)
+        failure.reply.fail(errors.error_type(error))
+        if is_helper or failure.route != CACHE:
+            self.readers.insert(position, failure)
+
+    def _add_early_end(self, error: BaseException, promised: Route, *, is_helper: bool) -> None:
+        """Record the response that OpenAI's `parse` has put into an error."""
+        completion = getattr(error, "completion", None)
+        reader = self.add_reader(is_helper=True) if is_helper else self.add_answer(completion, Route(None), promised)
+        reader.read(completion)
+        reader.reply.finish(errors.finish_reason(error))
 
     def complete_runners(self) -> None:
         """Give each tool runner one reader with all its turns, whichever of them the service has passed."""
@@ -130,9 +175,17 @@ class CallState:
 
     @property
     def failed(self) -> bool:
-        if self.raised is not None and issubclass(self.raised, Exception):
+        if self.has_failed_call or (self.raised is not None and issubclass(self.raised, Exception)):
             return True
         return self.answer is not None and (self.answer.failed or self.is_empty)
+
+    @property
+    def error_type(self) -> str | None:
+        """Why the request has failed, if that is known."""
+        answer = self.answer
+        if answer is not None and answer.failed and self.readers[-1] is self.answer_reader:
+            return answer.error_type
+        return self.last_error_type if self.has_failed_call or self.raised else None
 
     @property
     def is_empty(self) -> bool:
@@ -173,7 +226,7 @@ class CallState:
     def route(self, promised: Route) -> Route | None:
         """Return the route of the exposure; None if nothing ran."""
         if self.reported is None:
-            return promised if self.raised else None
+            return promised if self.raised or self.has_failed_call else None
         steps = [] if self.answer_reader is None or self.names_model else self.answer_reader.replies.steps
         if model := next((reply.usage.model for reply in reversed(steps) if reply.usage.model), None):
             return replace(self.reported, model_route=self._stray_model(promised) or model)
@@ -204,16 +257,29 @@ class CallState:
         return next((model for model in models if not _is_same_model(model, promised.model_route)), None)
 
     def bill(self, prices: Prices | None) -> Bill:
-        if not self.readers and not self.is_cached:
-            return Bill(prices, None, None, None, None)
-        bill = Bill(prices)
+        bill = Bill(prices, has_cache_hit=self.is_cached)
         route = self.reported.model_route if self.reported else None
+        stated_reader = self.answer_reader if self.names_model else None
+        if stated_reader is not None:
+            stated_reader.route = route
         for reader in self.readers:
-            is_step = reader in self.steps
-            bill.add(
-                reader, route if is_step else None, is_route_stated=self.names_model and reader is self.answer_reader
-            )
+            is_empty = reader is self.answer_reader and self.is_empty
+            bill.add(reader, is_route_stated=reader is stated_reader, empty_reply=self.answer if is_empty else None)
+
+        has_unread_answer = self.names_model and self.answer_reader is None and route != CACHE
+        if has_unread_answer and not (self.failed or self.raised):
+            bill.add_unread(route)
         return bill
+
+    def list_calls(self, bill: Bill) -> list[Body] | None:
+        """Return the value of `evidence.calls`; None if one call describes the run, or the run has too many."""
+        calls = bill.calls
+        if not calls:
+            return [] if bill.has_cache_hit else None
+        is_like_run = not calls[0]["helper"] and (calls[0]["ending"] == "cancelled") == self.cancelled
+        if (len(calls) == 1 and is_like_run) or len(calls) > MAX_LISTED_CALLS:
+            return None
+        return bill.listed_calls()
 
     def measure(self, bill: Bill) -> dict[str, float | None]:
         """Return the metrics of the call."""
@@ -221,10 +287,7 @@ class CallState:
         return {
             "latencyMs": self._milliseconds(self._ended_at()),
             "timeToFirstTokenMs": self._milliseconds(first_token_at),
-            "inputTokens": bill.input_tokens,
-            "outputTokens": bill.output_tokens,
-            "estimatedCost": bill.cost,
-            "modelCalls": bill.model_calls,
+            **bill.totals(),
             **self._endings(),
         }
 
@@ -249,6 +312,8 @@ class CallState:
         if answer is None or answer.failed:
             return {}
         if answer.ending is None:
+            if self.answer_reader is not None and self.answer_reader.is_unfinished:
+                return {} if self.failed or self.cancelled else {"abandoned": True}
             return {"empty": True} if self.is_empty else {}
         endings = {ending: ending == answer.ending for ending in ("refused", "filtered", "truncated")}
         return endings | {"empty": self.is_empty}

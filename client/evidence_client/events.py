@@ -22,6 +22,7 @@ MAX_VALUE_BYTES: Final = 900_000  # with the overhead of a batch, it fits into K
 MAX_NAME_LENGTH: Final = 256  # characters
 MAX_UNIT_ID_LENGTH: Final = 1024  # characters
 MAX_REASON_LENGTH: Final = 1024  # characters
+MAX_LISTED_CALLS: Final = 1000
 SEVERITIES: Final = ("info", "warning", "severe")
 NOT_USED: Final = "none"  # a prompt or retrieval profile that a route does not have
 

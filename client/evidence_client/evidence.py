@@ -180,26 +180,35 @@ class Evidence:
 
         The measurements' event ID contains the exposure's ID, because timestamps cannot pair a unit's concurrent calls.
         """
-        exposed = []
+        exposed: list[tuple[Assignment, str | None]] = []
         for assignment in assignments:
             if assignment is None:
                 self._record_unassigned(route, call)
                 continue
             try:
-                self._expose(assignment, route, call, hedged=hedged)
+                exposed.append((assignment, self._expose(assignment, route, call, hedged=hedged)))
             except InvalidEvent as error:  # the other flags still get their events
                 self.fail(error)
-                continue
-            exposed.append(assignment)
 
         if call.is_measured and exposed:
-            bill = call.bill(self._prices)
-            metrics = call.measure(bill)
-            if hedged and call.failed:  # otherwise this failure would count, even if another hedge has answered
-                metrics["hedged"] = True
-            self.outcome(exposed, self._call_event, metrics, event_id=f"{call.ids.event_id}.call")
-            if bill.gaps:
-                self.skip("odd_value", f"a request has no cost: {bill.gaps[0]}")
+            self._record_calls(exposed, call, hedged=hedged)
+
+    def _record_calls(self, exposed: list[tuple[Assignment, str | None]], call: CallState, *, hedged: bool) -> None:
+        """Publish a run's call outcome for each assignment, with the request ID of that assignment's exposure."""
+        bill = call.bill(self._prices)
+        values = events.validate_metrics(call.measure(bill), self._optional)
+        if hedged and call.failed:  # otherwise this failure would count, even if another hedge has answered
+            values["hedged"] = True
+        if (calls := call.list_calls(bill)) is not None:
+            values["evidence.calls"] = calls
+
+        timestamp = events.time_of(None, self.now())
+        for assignment, request_id in exposed:
+            named_values = events.request_ids(None, request_id) | values
+            build = partial(events.outcome, event=self._call_event, values=named_values, optional=self._optional)
+            self._publish("outcome", [assignment], build, f"{call.ids.event_id}.call", timestamp)
+        if bill.gaps:
+            self.skip("odd_value", f"a request has no cost: {bill.gaps[0]}")
 
     def _record_unassigned(self, route: Route, call: CallState) -> None:
         """Count a run without an assignment, and publish the heartbeats that are due."""
@@ -213,8 +222,8 @@ class Evidence:
         for unit_id in self._heartbeats.take_due(repr(attributes), call.began_at):
             self._publish("outcome", [unit_id], heartbeat, None, None)
 
-    def _expose(self, assignment: Assignment, route: Route, call: CallState, *, hedged: bool) -> None:
-        """Publish the exposure of a run under one flag. Raises InvalidEvent."""
+    def _expose(self, assignment: Assignment, route: Route, call: CallState, *, hedged: bool) -> str | None:
+        """Publish the exposure of a run under one flag, and return its request ID. Raises InvalidEvent."""
         body = events.exposure(
             assignment,
             self._exposure_event,
@@ -225,6 +234,8 @@ class Evidence:
             cancelled=call.cancelled,
         )
         self._heartbeats.note_exposure(str(assignment.flag_key or assignment.experiment_key), call.began_at)
+        if "failed" in body and call.error_type:
+            body["errorType"] = call.error_type
         if settings := call.settings(route):
             body["settings"] = dict(settings)
 
@@ -243,6 +254,7 @@ class Evidence:
 
         timestamp = events.time_of(None, call.began_at)
         self._publisher.publish(events.encode("exposure", body, call.ids.event_id, timestamp))
+        return body.get("userRequestId")
 
     def _request_id(
         self, assignment: Assignment, run_id: str, trace_id: str | None, began_at: float, known: dict[str, str]

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any, Final, SupportsFloat
 
+from evidence_client.fields import count, get
 from evidence_client.rates import Rates
 from evidence_client.responses import Api, BillingDetails, ModelReply, Usage
 
@@ -68,7 +69,7 @@ def load_list_prices() -> Any:  # noqa: ANN401 - the module
 def _list_price(usage: Usage, bill: BillingDetails) -> float | None:
     """Return the price in US dollars; None unless the list has a rate for everything that was billed."""
     library = load_list_prices()
-    if library is None or not bill.is_complete or not (bill.report or bill.counts):
+    if library is None or not bill.is_complete or not (bill.report or bill.counts) or _caches_for_12_hours(bill):
         return None
     listing = _find_model(usage.model, is_bedrock=bill.api == "converse")
     if listing is None:
@@ -86,6 +87,12 @@ def _list_price(usage: Usage, bill: BillingDetails) -> float | None:
     counts = {unit: amount for unit, amount in counts.items() if amount or unit not in bill.counts}
     options = tuple(bill.options.items()) if variants else ()
     return _rates(name, provider.id, options, minute=int(time.time() // 60)).price(counts) or None
+
+
+def _caches_for_12_hours(bill: BillingDetails) -> bool:
+    """Return whether OpenAI has billed long cache writes. The price list has only the rate of short writes."""
+    details = bill.report.get("input_tokens_details") or bill.report.get("prompt_tokens_details")
+    return bool(count(get(details, "cache_write_tokens_details"), "ttl_12h_tokens"))
 
 
 @lru_cache(maxsize=1024)
@@ -132,3 +139,5 @@ def _spellings(name: str, *, is_bedrock: bool) -> Iterator[tuple[str | None, str
         yield provider, model
     if not _OPEN_WEIGHTS.search(name):
         yield None, base_name.removesuffix("@default")
+    if base_name.startswith("text-embedding-"):  # the price list does not infer the vendor from this name
+        yield "openai", base_name

@@ -6,11 +6,12 @@ Uses private fields: `_hidden_params` of LiteLLM, and `_content` of requests and
 """
 
 import json
+import sys
 import time
 from contextlib import suppress
 from typing import Any, Final, SupportsFloat
 
-from evidence_client import frameworks
+from evidence_client import errors, frameworks
 from evidence_client.fields import count, get, text
 from evidence_client.loops import earlier_responses
 from evidence_client.protocols import ModelProtocol, chat, gemini, langchain, recognise
@@ -28,8 +29,15 @@ class ReplyReader:
     Times are seconds on a monotonic clock.
     """
 
-    def __init__(self, request: RequestMemory) -> None:
+    def __init__(self, request: RequestMemory, *, is_helper: bool = False) -> None:
         self.replies = Replies(request)
+        self.is_helper = is_helper
+        self.route: str | None = None
+        """The model of steps that name none."""
+        self.is_failure = False
+        """Whether the reader only stands for a call that raised an error, and has read nothing."""
+        self.handled_error = id(sys.exc_info()[1])
+        """Identifies the error that the service was handling when it passed the response."""
         self.protocol: ModelProtocol | None = None
         self.framework: frameworks.Framework | None = None
         self.stream: Any = None
@@ -49,6 +57,7 @@ class ReplyReader:
         self.was_dropped = False
         """Whether the stream may have been ended by a garbage collection, so that `ended_at` means nothing."""
         self._last_item: object = None
+        self._has_raised = False
         self._has_whole_items = False
         self._provider_model: str | None = None
 
@@ -60,6 +69,34 @@ class ReplyReader:
     @property
     def is_understood(self) -> bool:
         return bool(self.protocol or self.framework or self.reply.usage.model or self.reply.failed)
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether the stream's latest call was seen to begin, but not to end."""
+        reply = self.reply
+        return self.is_observed and not reply.is_complete and (reply.expects_end or self.is_passed_on)
+
+    @property
+    def awaits_error(self) -> bool:
+        """Whether the latest call has gone wrong without raising an error so far, like a response with status 500."""
+        return not self._has_raised and (self.reply.failed or (self.is_unfinished and self.ended_at is None))
+
+    def ending_of(self, reply: ModelReply) -> str | None:
+        """Return the `ending` of one of the calls, as `evidence.calls` has it; None if it was answered."""
+        if reply.failed:
+            return "failed"
+        if reply is self.reply and self.is_unfinished:
+            return "abandoned" if reply.has_output and not self.was_interrupted else "cancelled"
+        return None if reply.ending == "finished" else reply.ending
+
+    def read_error(self, error: BaseException) -> None:
+        """Record the error that has ended the latest call."""
+        self._has_raised = True
+        errors.claim(error, self.replies.request.number)
+        if reason := errors.finish_reason(error):
+            self.reply.finish(reason)
+        else:
+            self.reply.fail(errors.error_type(error))
 
     def is_continued_by(self, payload: object) -> bool:
         """Return whether the payload is a further chunk of this reply's stream, or its final message."""
@@ -240,7 +277,9 @@ class ReplyReader:
         if isinstance(content, bytes):
             with suppress(ValueError):
                 self.read(json.loads(content))
-        self.reply.failed |= status >= _FIRST_ERROR_STATUS
+        if status >= _FIRST_ERROR_STATUS:
+            self.reply.fail(str(status))
+            self.reply.has_output = False
 
 
 def http_status(payload: object) -> int | None:

@@ -2,6 +2,7 @@
 
 import time
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Final, Literal, SupportsFloat
 
 from evidence_client.fields import Json, text
@@ -95,6 +96,8 @@ class ModelReply:
     is_compaction: bool = False
     """Whether the call only summarises the conversation. It is billed, but is not the answer."""
     failed: bool = False
+    error_type: str | None = None
+    """Why the call failed: an error's class, an HTTP status or a finish reason."""
     fell_back: bool = False
 
     @property
@@ -116,6 +119,10 @@ class ModelReply:
         self.failed = True
         self.usage.output_tokens = self.stated_cost = None  # at most a running count
 
+    def fail(self, error_type: str) -> None:
+        self.failed = True
+        self.error_type = self.error_type or error_type
+
     def set_model(self, name: object) -> None:
         self.usage.model = text(name) or self.usage.model
 
@@ -130,7 +137,8 @@ class ModelReply:
         self.calls_tool |= is_tool_call
         self.is_compaction |= name == "compaction"
         ending = "finished" if is_tool_call else _ENDINGS.get(name.lower())
-        self.failed |= ending == "failed"
+        if ending == "failed":
+            self.fail(name)
         # After a model refuses to answer, the API also reports a normal stop, which must not overwrite the refusal.
         if self.ending in (None, "finished"):
             self.ending = ending or self.ending
@@ -147,6 +155,8 @@ class RequestMemory:
 
     began_at: float = field(default_factory=time.time)
     """Seconds since the epoch, by this machine's clock."""
+    number: int = field(default_factory=count().__next__)
+    """Unique in this process."""
     _seen: dict[object, object] = field(default_factory=dict)
 
     def sees_first(self, key: object, message: object) -> bool:

@@ -11,7 +11,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, SupportsFloat, TypeVar, cast, final
 
-from evidence_client import events
+from evidence_client import errors, events
 from evidence_client.assignments import Assignment, AssignmentList, Route, as_list, promised_route
 from evidence_client.calls import CallState
 from evidence_client.events import Metrics
@@ -46,6 +46,7 @@ class Run:
     | no method | no exposure; logs `not_executed` | the assigned route, `cancelled` | the assigned route, `failed` |
     | `answered`, `cached` or `executed` | what ran | what ran; `cancelled` if unfinished | what ran, `failed` |
     | `fell_back`, before or after those | the fallback | the fallback | the fallback, `failed` |
+    | `failed`, and no answer after it | its route, `failed` | its route, `failed` | its route, `failed` |
 
     Failed and cancelled calls are exposures: without them, a bad variation would lose its worst units and look better.
     A block records at most one exposure per flag, with the last route reported and the time when it was entered.
@@ -121,6 +122,19 @@ class Run:
         return self._measure(response, cost, None)
 
     @never_raises
+    def failed(self, error: BaseException, *, model: str | None = None, helper: bool = False) -> None:
+        """Report a model call that has raised an error, for example before a retry. Only its class is published.
+
+        `model` defaults to the route's model. The request has failed unless an answer follows, or it is a `helper`.
+        """
+        if not isinstance(error, BaseException):
+            raise TypeError("run.failed() takes the exception that the call has raised")
+        if self._is_open():
+            self._call.add_error(error, self.promised, model=model, is_helper=helper)
+            self._call.has_failed_call |= not (helper or errors.finish_reason(error))
+            self._call.is_measured = True
+
+    @never_raises
     def cached(self) -> None:
         """Report that a cache answered. The run has its latency, and costs only what its helper calls cost.
 
@@ -159,8 +173,10 @@ class Run:
     def fell_back(
         self, *, model_route: str, prompt_version: str | None = None, retrieval_profile: str | None = None
     ) -> None:
-        """Report the fallback that ran instead of the assigned route."""
+        """Report the fallback that ran instead of the assigned route. An error being handled is a failed call."""
         if self._is_open():
+            if isinstance(error := sys.exc_info()[1], Exception):
+                self._call.add_error(error, self.promised)
             self._call.report_fallback(Route(model_route, prompt_version, retrieval_profile))
 
     def output_began(self) -> None:
@@ -225,7 +241,9 @@ class Run:
             self._evidence.skip("overlapping", "a run was entered while it was open; create a run for each request")
             return
 
-        call.raised = kind
+        if isinstance(error, Exception):
+            call.add_error(error, self.promised)
+        call.raised = None if errors.finish_reason(error) else kind
         call.is_measured |= _would_measure(trace)
         for reader in call.readers:
             if reader.ended_at is None:
@@ -255,6 +273,8 @@ class Run:
                 self._overlapping = True
                 return
             self._start_call()
+        if (earlier_error := sys.exc_info()[1]) is not None:  # such as the failure of the previous run
+            errors.claim(earlier_error, self._call.memory.number)
 
     def _record_feedback(
         self, requests: Mapping[str | None, AssignmentList], record: Callable[[AssignmentList], None]
@@ -312,7 +332,11 @@ class Run:
                 return response
 
             call = self._call
-            reader = call.add_helper() if route is None else call.add_answer(response, route, self.promised)
+            self._bill_handled_error(response)
+            if route is None:
+                reader = call.add_reader(is_helper=True)
+            else:
+                reader = call.add_answer(response, route, self.promised)
             reader.cost = cost
             on_end = partial(self._on_stream_end, call, reader, type(response))
             if (observed := observe(response, reader, on_end)) is not None:
@@ -327,7 +351,27 @@ class Run:
     async def _measure_later(
         self, pending: Awaitable[object], cost: SupportsFloat | None, route: Route | None
     ) -> object:
-        return self._measure(await pending, cost, route)
+        try:
+            response = await pending
+        except Exception as error:
+            self._add_error(error, is_helper=route is None)
+            raise
+        return self._measure(response, cost, route)
+
+    @never_raises
+    def _add_error(self, error: Exception, *, is_helper: bool) -> None:
+        if self._entered:
+            self._call.add_error(error, self.promised, is_helper=is_helper)
+
+    def _bill_handled_error(self, response: object) -> None:
+        """Record the response in an error of OpenAI's `parse`, if the service passes another one while handling it."""
+        error = sys.exc_info()[1]
+        if error is None or not errors.finish_reason(error):
+            return
+        if getattr(error, "completion", None) is response:
+            errors.claim(error, self._call.memory.number)
+        else:
+            self._call.add_error(error, self.promised)
 
     def _warn_if_unreadable(self, call: CallState, reader: ReplyReader, response_type: type) -> None:
         if reader in call.steps and not reader.is_understood:

@@ -129,7 +129,7 @@ class ObservedStream:
         if isinstance(error, (StopIteration, StopAsyncIteration)):
             reader.read_exhausted()
         elif isinstance(error, Exception):
-            reader.reply.failed = True
+            reader.read_error(error)
         elif error is not None and not isinstance(error, GeneratorExit):
             reader.was_interrupted = True
         self._on_end()

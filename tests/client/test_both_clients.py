@@ -15,7 +15,7 @@ from contracts.wire.columns import KINDS
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route
 from examples.rollback_loop.model_server import model_server as example_model_server
 from tests.support import ROOT
-from tests.support.client.scenarios import MODEL, SCENARIOS, model_server
+from tests.support.client.scenarios import ERROR, MODEL, SCENARIOS, model_server
 from tests.support.client.topics import Topics
 from tests.support.deployment.deployment import Deployment
 from tests.support.pages import blocks
@@ -85,11 +85,34 @@ async def answer_in_python(evidence, client, *, stream, helper=None, fallback=No
             await step(fallback)
 
 
-def assert_published(events, name):
-    exposure, outcome = events
+def expected_calls(name, *, sees_retries):
+    """Return a scenario's listed calls. The openai package retries once by itself, and hides the first failure."""
+    calls = SCENARIOS[name].calls
+    if calls is None or sees_retries or ERROR not in calls:
+        return calls
+    first = calls.index(ERROR)
+    calls = calls[:first] + calls[first + 1 :]
+    return calls if len(calls) > 1 else None
+
+
+def describe(call):
+    return " ".join(
+        filter(None, [call["model"], call.get("helper") and "helper", call.get("ending"), call.get("errorType")])
+    )
+
+
+def assert_published(events, name, *, is_ai_sdk=False):
+    # The AI SDK has one class for all HTTP errors, so the status is published.
+    exposure, outcome = json.loads(
+        json.dumps(events).replace('"500"', '"InternalServerError"') if is_ai_sdk else json.dumps(events)
+    )
     Exposure.model_validate_json(json.dumps(exposure))
     Outcome.model_validate_json(json.dumps(outcome))
-    assert exposure.pop("userRequestId") == exposure["eventId"]
+    calls = outcome.pop("evidence.calls", None)
+    assert (calls and [*map(describe, calls)]) == expected_calls(name, sees_retries=is_ai_sdk)
+    for total in ("inputTokens", "outputTokens", "estimatedCost") if calls else ():
+        assert sum(call.get(total, 0) for call in calls) == pytest.approx(outcome.get(total, 0))
+    assert exposure.pop("userRequestId") == outcome.pop("userRequestId") == exposure["eventId"]
     assert outcome.pop("eventId") == exposure.pop("eventId") + ".call"
     assert exposure.pop("timestamp") <= outcome.pop("timestamp")
     assert ("timeToFirstTokenMs" in outcome) == (name.endswith("stream") and "modelCalls" in outcome)
@@ -116,7 +139,10 @@ async def test_the_python_client_passes_the_shared_scenarios(url, name):
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.parametrize("service", ["ai", "ai-without-telemetry", "openai", "openai-helpers"])
 def test_the_typescript_client_passes_the_shared_scenarios(played_in_typescript, service, name):
-    assert_published(played_in_typescript[f"{service}/{name}"], name)
+    events = played_in_typescript[f"{service}/{name}"]
+    if (service, name) == ("openai-helpers", "cut.stream"):  # only the helper throws an error for a missing end
+        assert events[0].pop("errorType") == "OpenAIError"
+    assert_published(events, name, is_ai_sdk=service.startswith("ai"))
 
 
 @pytest.mark.parametrize("script", ["lint", "test"])

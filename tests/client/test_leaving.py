@@ -56,7 +56,7 @@ def test_the_wait_for_the_garbage_collector_is_no_latency(recorder, an_hour_pass
     an_hour_passes()
     del response
     assert recorder.call["timeToFirstTokenMs"] <= recorder.call["latencyMs"] < HOUR_MS
-    assert recorder.marks == set()
+    assert recorder.marks == {"abandoned"}
 
 
 def test_a_reader_that_left_before_the_first_chunk_has_no_latency(recorder):

@@ -1,12 +1,26 @@
 """A call's cost comes from its response or from the price list. It is absent if any billed part has no price."""
 
+import json
+
 import genai_prices
 import pytest
 
-from evidence_client import Evidence, MemoryPublisher
+from evidence_client import Assignment, Evidence, MemoryPublisher, Route
 from evidence_client.rates import Rates
 from examples.rollback_loop.model_server import responses
+from tests.support import ROOT
 from tests.support.client.assignments import assigned
+
+BILLS = [*map(json.loads, (ROOT / "tests/support/client/bills.ndjson").read_text().splitlines())]
+"""Responses and their bills at the vendors' rates. The TypeScript client's tests read them too."""
+
+
+@pytest.mark.parametrize("case", BILLS, ids=lambda case: case["name"])
+def test_a_response_has_its_bill(case):
+    published = MemoryPublisher()
+    with Evidence(published).run(Assignment("route", "u", "a", "user", promised=Route(case["model"]))) as run:
+        run.answered(case["response"])
+    assert {name: published.outcomes[0].get(name) for name in case["bill"]} == pytest.approx(case["bill"])
 
 
 def cost_of(response, prices=None, cost=None):

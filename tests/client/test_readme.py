@@ -166,6 +166,6 @@ def test_the_numbers_in_the_reference_match_the_code(reference: str) -> None:
 def test_the_reference_and_the_docstring_have_the_same_table_of_runs(reference: str) -> None:
     row = re.compile(r"^\| (?:no method|`\w+`.*?) \| (.+) \| (.+) \|$", re.MULTILINE)
     coded = row.findall(str(inspect.getdoc(Run)))
-    assert len(coded) == 3
+    assert len(coded) == 4
     documented = row.findall(reference)[: len(coded)]
     assert documented == coded

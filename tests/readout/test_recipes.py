@@ -50,6 +50,7 @@ class Service(MemoryPublisher):
         self.code = {"evidence": self.evidence, "complete": self.complete, "call_tool": str}
         self.code |= {"cache": {}, "ROUTING_PROMPT": ""}
         exec(blocks(title, "python"), self.code)  # noqa: S102 - our own page
+        self.code["datetime"] = SimpleNamespace(now=lambda _: at(play.now))
 
     def publish(self, message):
         self.play.lab.publish(f"{message.kind}s", message.value)
@@ -131,13 +132,28 @@ def test_harm_is_rolled_back(tmp_path, title):
         is_candidate = assignment.variation == "candidate"
         are_good = play.rng.random(10) < 0.7 - 0.4 * is_candidate
         if name == "liked" and play.rng.random() < 0.25 + 0.25 * is_candidate:
-            service.code["rated"](assignment, are_good[0])
+            service.code["rated"](assignment, are_good[0], f"of {assignment.unit_id}")
         if name == "score" and play.rng.random() < 0.2:
             service.code["judged"](assignment.unit_id, at(play.now), are_good.mean())
         for solved in are_good if name == "solved" else ():
             service.evidence.outcome(assignment, "ticket", {"solved": solved})
     play.call(10, "later", "control")  # all windows have ended
     assert play.read().next_step == "roll_back"
+
+
+@pytest.mark.nightly
+def test_a_thumb_can_be_changed_or_withdrawn(tmp_path):
+    play = Play(tmp_path, metrics=fields("Thumbs"), primaryMetric="liked", guardrailMetrics=[], minimumUnits=30)
+    service = Service(play, "Thumbs")
+    for number, assignment in enumerate(service.assignments(240)):
+        play.expose(play.now, assignment.unit_id, assignment.variation)
+        for up in ([True, False], [True, None], [False, True])[number % 3]:
+            play.now += MINUTE / 60
+            service.code["rated"](assignment, up, f"request {number}")
+    play.call(10, "later", "control")  # all windows have ended
+
+    result = row(play.read(), "liked")
+    assert (result.control_value, result.value) == pytest.approx((0.5, 0.5), abs=0.05)  # not two thirds
 
 
 def serve_users(play):

@@ -2,7 +2,7 @@
 
 from typing import Final, Protocol
 
-from evidence_client.protocols import chat, converse, gemini, langchain, messages, ollama, responses
+from evidence_client.protocols import chat, converse, gemini, interactions, langchain, messages, ollama, responses
 from evidence_client.responses import ModelReply, PayloadKind
 
 
@@ -32,6 +32,7 @@ _PROTOCOLS: Final[tuple[ModelProtocol, ...]] = (
     messages,
     langchain,
     gemini,
+    interactions,
     converse,
     ollama,
 )

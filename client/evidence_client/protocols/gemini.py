@@ -38,7 +38,7 @@ def read_response(response: object, reply: ModelReply) -> None:
     if _is_blocked(response):
         reply.finish("content_filter")
     if reply.is_complete:  # only the last chunk has the final token counts
-        _read_usage(_get(response, "usage_metadata"), reply)
+        read_usage(_get(response, "usage_metadata"), reply)
 
 
 def begins_call(chunk: object, reply: ModelReply) -> bool:
@@ -66,7 +66,7 @@ def _read_part(part: object, reply: ModelReply) -> None:
         reply.note_content(is_present=bool(_get(part, "inline_data") or _get(part, "file_data")))
 
 
-def _read_usage(reported: object, reply: ModelReply) -> None:
+def read_usage(reported: object, reply: ModelReply) -> None:
     report = _camel_case_keys(as_json(reported))
     if count(report, "promptTokenCount") is None:
         return

@@ -19,11 +19,13 @@ class Scenario(NamedTuple):
     outcome: dict
     service: dict = {}  # noqa: RUF012 - never changed
     modes: tuple = ("whole", "stream")
+    calls: list | None = None
+    """The model and ending of each listed call."""
 
 
 def spent(*models):
     calls = len(models)
-    tokens = {"modelCalls": calls, "inputTokens": 1000 * calls, "outputTokens": 100 * calls}
+    tokens = {"modelCalls": calls, "inputTokens": 1000 * calls, "cachedInputTokens": 0, "outputTokens": 100 * calls}
     return tokens | {"estimatedCost": sum(COSTS[model] for model in models)}
 
 
@@ -32,34 +34,49 @@ def paid(*models, **endings):
 
 
 FAILED, CANCELLED, UNPAID, STREAM = {"failed": True}, {"cancelled": True}, {"modelCalls": 1}, ("stream",)
+OVERLOADED, ERROR = FAILED | {"errorType": "InternalServerError"}, f"{MODEL} failed InternalServerError"
 _SCENARIOS = {
     "answer": Scenario(["stop"], {}, paid(MODEL)),
     "truncated": Scenario(["length"], {}, paid(MODEL, truncated=True)),
     "empty": Scenario(["empty"], FAILED, paid(MODEL, empty=True)),
     "empty_is_allowed": Scenario(["empty"], {}, paid(MODEL), {"allow_empty": True}),
-    "empty_after_a_tool": Scenario(["tool_calls", "empty"], FAILED, paid(MODEL, MODEL, empty=True)),
-    "empty_after_text_and_a_tool": Scenario(["text_and_tool", "empty"], {}, paid(MODEL, MODEL)),
-    "aborted": Scenario(["abort"], FAILED, spent(MODEL)),
-    "unknown_ending": Scenario(["novel"], {}, spent(MODEL)),
-    "tools": Scenario(["tool_calls", "tool_calls", "stop"], {}, paid(MODEL, MODEL, MODEL)),
-    "side_model": Scenario(["stop"] * 2, {"settings": {"helperModels": SMALL}}, paid(SMALL, MODEL), {"helper": SMALL}),
-    "gateway_replaces_a_step": Scenario(
-        [f"tool_calls {SMALL}", "stop"], {"modelRoute": SMALL, "settings": {"stepModels": MODEL}}, paid(SMALL, MODEL)
+    "empty_after_a_tool": Scenario(
+        ["tool_calls", "empty"], FAILED, paid(MODEL, MODEL, empty=True), calls=[MODEL, f"{MODEL} empty"]
     ),
-    "retry": Scenario(["tool_calls", "error", "stop"], {}, paid(MODEL, MODEL)),
-    "retries_fail": Scenario(["error"] * 2, FAILED, {}),
-    "later_step_fails": Scenario(["tool_calls", "error", "error"], FAILED, paid(MODEL)),
+    "empty_after_text_and_a_tool": Scenario(["text_and_tool", "empty"], {}, paid(MODEL, MODEL), calls=[MODEL] * 2),
+    "aborted": Scenario(["abort"], FAILED | {"errorType": "abort"}, spent(MODEL)),
+    "unknown_ending": Scenario(["novel"], {}, spent(MODEL)),
+    "tools": Scenario(["tool_calls", "tool_calls", "stop"], {}, paid(MODEL, MODEL, MODEL), calls=[MODEL] * 3),
+    "side_model": Scenario(
+        ["stop"] * 2,
+        {"settings": {"helperModels": SMALL}},
+        paid(SMALL, MODEL),
+        {"helper": SMALL},
+        calls=[f"{SMALL} helper", MODEL],
+    ),
+    "gateway_replaces_a_step": Scenario(
+        [f"tool_calls {SMALL}", "stop"],
+        {"modelRoute": SMALL, "settings": {"stepModels": MODEL}},
+        paid(SMALL, MODEL),
+        calls=[SMALL, MODEL],
+    ),
+    "retry": Scenario(["tool_calls", "error", "stop"], {}, paid(MODEL, MODEL), calls=[MODEL, ERROR, MODEL]),
+    "retries_fail": Scenario(["error"] * 2, OVERLOADED, {}, calls=[ERROR] * 2),
+    "later_step_fails": Scenario(
+        ["tool_calls", "error", "error"], OVERLOADED, paid(MODEL), calls=[MODEL, ERROR, ERROR]
+    ),
     "fallback": Scenario(
         ["error", "error", "stop"],
         {"modelRoute": SMALL, "fallbackUsed": True},
         paid(SMALL),
         {"fallback": SMALL},
         ("whole",),
+        [ERROR, ERROR, SMALL],
     ),
     "deadline": Scenario(["hang"], CANCELLED, {}),
-    "deadline_after_a_tool": Scenario(["tool_calls", "hang"], CANCELLED, paid(MODEL)),
+    "deadline_after_a_tool": Scenario(["tool_calls", "hang"], CANCELLED, paid(MODEL), calls=[MODEL]),
     "cut": Scenario(["cut"], FAILED, UNPAID, modes=STREAM),
-    "abandoned": Scenario(["stall"], {}, UNPAID, {"abandons": True}, STREAM),
+    "abandoned": Scenario(["stall"], {}, UNPAID | {"abandoned": True}, {"abandons": True}, STREAM),
 }
 SCENARIOS = {f"{name}.{mode}": scenario for name, scenario in _SCENARIOS.items() for mode in scenario.modes}
 

@@ -1,0 +1,43 @@
+/** Lists a request's model calls, and adds up their tokens and cost. A total is unknown if any call's value is. */
+
+import type { Metrics } from "./events.ts";
+import type { Pricing } from "./prices.ts";
+import type { Reply } from "./reply.ts";
+
+export const MAX_LISTED_CALLS = 1000;
+const TOTALS = ["inputTokens", "cachedInputTokens", "outputTokens", "estimatedCost"] as const;
+
+/** An element of `evidence.calls`. */
+export interface ListedCall extends Partial<Record<(typeof TOTALS)[number], number>> {
+  model?: string;
+  helper?: true;
+  ending?: string;
+  errorType?: string;
+}
+
+/** Returns a call as the list has it. `ending` is undefined for an answer. */
+export function listCall(reply: Reply, ending: string | undefined, pricing: Pricing): ListedCall {
+  const { model, inputTokens, cacheReadTokens, outputTokens } = reply.billedUsage;
+  const name = model ?? reply.triedModel;
+  return {
+    model: typeof name === "string" && name && name.length <= 256 ? name : undefined,
+    helper: reply.role === "helper" || undefined,
+    ending,
+    errorType: ending === "failed" ? reply.errorType : undefined,
+    inputTokens: finite(inputTokens),
+    cachedInputTokens: inputTokens === undefined ? undefined : finite(cacheReadTokens ?? 0),
+    outputTokens: finite(outputTokens),
+    estimatedCost: finite(pricing.costOf(reply)),
+  };
+}
+
+/** Returns the totals of these calls. An unknown total is NaN. */
+export function totalsOf(calls: ListedCall[]): Metrics {
+  const totals: Metrics = {};
+  for (const name of TOTALS) totals[name] = calls.reduce((sum, call) => sum + (call[name] ?? Number.NaN), 0);
+  return totals;
+}
+
+function finite(value: number | undefined): number | undefined {
+  return Number.isFinite(value) ? value : undefined;
+}

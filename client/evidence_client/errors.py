@@ -1,0 +1,29 @@
+"""Reads the exceptions of model calls. Their messages may quote a prompt, and are never read."""
+
+from typing import Final
+
+from evidence_client.events import MAX_NAME_LENGTH
+
+_EARLY_ENDS: Final = {"LengthFinishReasonError": "length", "ContentFilterFinishReasonError": "content_filter"}
+"""What OpenAI's `parse` raises in place of a billed response, and the finish reason that each error stands for."""
+
+_MARK: Final = "_evidence_request"
+
+
+def error_type(error: BaseException) -> str:
+    return type(error).__name__[:MAX_NAME_LENGTH]
+
+
+def finish_reason(error: BaseException | None) -> str | None:
+    """Return the finish reason that an error stands for; None if the error is a failure."""
+    return _EARLY_ENDS.get(type(error).__name__)
+
+
+def claim(error: BaseException, request: int) -> bool:
+    """Return whether a request sees this error for the first time, also as the cause of another error.
+
+    The mark is on the error, because a reference to the error would keep its frames and their streams alive.
+    """
+    is_new = all(getattr(link, _MARK, None) != request for link in (error, error.__cause__))
+    vars(error)[_MARK] = request
+    return is_new
