@@ -2,39 +2,73 @@
 # Callers name the assignment in their request: metadata: {flagKey: …, variation: …, unitId: …}
 # An agent adds userRequestId, with the same value in all calls for one request of a user. Make it a UUID, because a
 # turn's number or a session's ID would merge requests.
-# `id` is not used as eventId: it comes from the model server, and caches and some servers repeat it. The default, the
-# record's position, is unique.
 # The names of the events and fields are those of the file from `evidence init`.
 topic: litellm.logs
-events:
-  - kind: exposure
-    where:
-      metadata.requester_metadata.flagKey: {not: null}
-    set: {event: model_called, assignmentUnit: user}
-    fields:
-      unitId: metadata.requester_metadata.unitId
-      timestamp: startTime
-      flagKey: metadata.requester_metadata.flagKey
-      variation: metadata.requester_metadata.variation
-      modelRoute: model  # with `models` in the flag file, an answer of another model counts as a fallback
-      failed: {from: status, map: {success: false, failure: true}}
-      traceId: trace_id  # LiteLLM's own retries and fallbacks share it
-      userRequestId: metadata.requester_metadata.userRequestId
 
-  - kind: outcome
-    where:
-      metadata.requester_metadata.flagKey: {not: null}
-      status: success
-    set: {event: ai_model_call}
+x-assigned: &assigned
+  metadata.requester_metadata.flagKey: {not: null}
+x-names: &names
+  eventId: litellm_call_id  # a call that is logged twice counts once; `id` repeats in cache hits and on some servers
+  unitId: metadata.requester_metadata.unitId
+  flagKey: metadata.requester_metadata.flagKey
+  variation: metadata.requester_metadata.variation
+x-attempt: &attempt
+  <<: *names
+  timestamp: startTime
+  traceId: trace_id  # LiteLLM's own retries and fallbacks share it
+  userRequestId: metadata.requester_metadata.userRequestId
+x-ending: &ending
+  <<: *names
+  timestamp: endTime
+  latencyMs: {from: endTime, minus: startTime, times: 1000}  # `response_time` ends at a stream's first token
+  timeToFirstTokenMs: {from: completionStartTime, unless: endTime, minus: startTime, times: 1000}
+  truncated:
+    from: &reason [response.choices.0.finish_reason, response.stop_reason, response.incomplete_details.reason, response.status]
+    map: {length: true, max_tokens: true, max_output_tokens: true}
+    otherwise: false
+  filtered: {from: *reason, map: {content_filter: true}, otherwise: false}
+x-usage: &usage
+  <<: *ending
+  inputTokens: prompt_tokens
+  cachedInputTokens: metadata.usage_object.prompt_tokens_details.cached_tokens
+  outputTokens: completion_tokens
+
+events:
+  # With `models` in the flag file, an answer of another model counts as a fallback.
+  - kind: exposure
+    where: {<<: *assigned, status: {not: failure}}
+    set: {event: model_called, assignmentUnit: user, failed: false}
+    fields: {<<: *attempt, modelRoute: model}
+
+  # A failure may be logged under the gateway's alias, which is no model.
+  - kind: exposure
+    where: {<<: *assigned, status: failure}
+    set: {event: model_called, assignmentUnit: user, failed: true}
     fields:
-      unitId: metadata.requester_metadata.unitId
-      timestamp: endTime
-      flagKey: metadata.requester_metadata.flagKey
-      variation: metadata.requester_metadata.variation
-      estimatedCost: response_cost
-      latencyMs: {from: response_time, times: 1000}  # of a stream: the time to its first token
-      modelCalls: {from: cache_hit, map: {true: 0}, otherwise: 1}  # a cache hit is free, and does not lack a price
-      inputTokens: prompt_tokens
-      outputTokens: completion_tokens
-      truncated: {from: response.choices.0.finish_reason, map: {length: true}, otherwise: false}
-      filtered: {from: response.choices.0.finish_reason, map: {content_filter: true}, otherwise: false}
+      <<: *attempt
+      modelRoute: {from: model, unless: model_group}
+      errorType: [error_information.error_class, error_information.error_code]
+
+  # A cache hit repeats the tokens of the stored answer, but is free.
+  - kind: outcome
+    where: {<<: *assigned, cache_hit: true}
+    set: {event: ai_model_call, modelCalls: 0, estimatedCost: 0, inputTokens: 0, cachedInputTokens: 0, outputTokens: 0}
+    fields: *ending
+
+  # A call with a price, even if its stream broke.
+  - kind: outcome
+    where: {<<: *assigned, cache_hit: {not: true}, response_cost: {not: [0, null]}}
+    set: {event: ai_model_call, modelCalls: 1}
+    fields: {<<: *usage, estimatedCost: response_cost}
+
+  # LiteLLM logs an unknown price as 0.
+  - kind: outcome
+    where: {<<: *assigned, cache_hit: {not: true}, response_cost: [0, null], prompt_tokens: {not: [0, null]}}
+    set: {event: ai_model_call, modelCalls: 1}
+    fields: *usage
+
+  # A call without usage, such as a rate-limited call.
+  - kind: outcome
+    where: {<<: *assigned, cache_hit: {not: true}, response_cost: [0, null], prompt_tokens: [0, null]}
+    set: {event: ai_model_call}
+    fields: *ending

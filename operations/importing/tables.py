@@ -17,9 +17,10 @@ from contracts.text.one_line import shorten
 from contracts.times import format_time, parse_time
 from contracts.wire.columns import Kind
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
+from contracts.wire.spellings import call_field
 from operations.importing.choices import ColumnRole
 from operations.importing.columns import TableLayout
-from operations.importing.names import NO_FAILURE, snake_case
+from operations.importing.names import NO_FAILURE, call_columns, snake_case
 from operations.importing.spool import EventSpool, SkippedRow
 from operations.importing.variations import no_variation_error, variation_sql
 from operations.source_files.fields import ATTRIBUTE_PREFIX, EventEntry
@@ -133,10 +134,15 @@ class TableImport:
         """Maps each numeric column to its name in the table `parsed`."""
         return {name: f"n{index}" for index, name in enumerate(sorted(self.layout.numbers, key=snake_case))}
 
+    @cached_property
+    def _call_columns(self) -> dict[str, str]:
+        return call_columns(self.layout.numbers)
+
     def _column_of(self, metric: Metric) -> str | None:
-        """Return the numeric column that has the name of the metric's field, or else of the metric."""
+        """Return the numeric column that has the name of the metric's field, or of the metric, or the same meaning."""
         names = {snake_case(name): name for name in self.layout.numbers}
-        return names.get(snake_case(metric.field or metric.event)) or names.get(snake_case(metric.name))
+        by_name = names.get(snake_case(metric.field or metric.event)) or names.get(snake_case(metric.name))
+        return by_name or self._call_columns.get(call_field(metric.field) or "")
 
     def _skip_rows(self, skip: Skip) -> Iterator[str]:
         """Pass each row with a bad unit, time or variation to `skip`, and yield SQL conditions for the good rows."""
@@ -262,6 +268,13 @@ class TableImport:
         for name, cell in self._number_columns.items():
             if name not in self.metric_columns:
                 events.setdefault(IMPORTED_OUTCOME, {})[name] = cell
+
+        # The exported tables read a cost only under its standard name, so the event with `cost_usd` gets that too.
+        present = {call_field(name) for fields in events.values() for name in fields}
+        for standard_name, name in self._call_columns.items():
+            if standard_name not in present:
+                cell = self._number_columns[name]
+                next((fields for fields in events.values() if cell in fields.values()), {})[standard_name] = cell
         return events
 
     def _condition_fields(self, event: str) -> dict[str, str]:
@@ -289,6 +302,8 @@ class TableImport:
         paths = {**fields, "eventId": "identity", "unitId": "unit_id", "timestamp": "moment"}
         if "request" in self.layout.roles:
             paths.setdefault("userRequestId", "request")
+        elif self.has_exposures:  # each row is a request; by time, its outcomes could belong to its neighbours
+            paths.setdefault("userRequestId", "row_name")
         constants["event"] = event
         if self.has_exposures:
             paths["variation"] = "variation"
@@ -312,6 +327,7 @@ class TableImport:
                 encode({_event_json(entry)})
             FROM (
                 SELECT *, {self._identity_sql(event)} AS identity, coalesce(unit, row_id) AS unit_id,
+                    'row-' || row_id AS row_name,
                     replace(strftime(make_timestamp(time), '%Y-%m-%dT%H:%M:%S.%fZ'), '.000000', '') AS moment
                 FROM parsed WHERE {condition}
             )"""

@@ -14,8 +14,8 @@ from zoneinfo import ZoneInfo
 from contracts.times import UNSET_TIMES, epoch_time, parse_time, to_datetime
 from contracts.wire.forms import FIELD_READERS
 from contracts.wire.markers import CALLS_FIELD
-from operations.source_files.fields import Conversion, FieldOrigin
-from operations.source_files.record_paths import TYPE_FIELD, elements_of
+from operations.source_files.fields import Conversion, FieldOrigin, paths_of
+from operations.source_files.record_paths import TYPE_FIELD, Fields, Finder, elements_of, make_finder
 
 Absence = Literal["no_value", "not_in_map", "wrong_type"]
 
@@ -61,6 +61,33 @@ _WRONG_TYPE: Final = AbsentValue("wrong_type")
 
 Converter = Callable[[Any], Any]
 """Returns the value for the event, or an `AbsentValue`."""
+
+
+def make_field_finder(origin: FieldOrigin) -> Finder:
+    """Return the function that finds a field's value in a record. It applies the conversions that read other paths."""
+    find = make_finder(paths_of(origin))
+    if isinstance(origin, Conversion) and origin.unless is not None:
+        find = partial(_find_unless_equal, find, make_finder([origin.unless]))
+    if isinstance(origin, Conversion) and origin.minus is not None:
+        find = partial(_find_difference, find, make_finder([origin.minus]))
+    return find
+
+
+def _find_unless_equal(find: Finder, find_other: Finder, record: Fields) -> object:
+    value = find(record)
+    return None if value == find_other(record) else value
+
+
+def _find_difference(find: Finder, find_other: Finder, record: Fields) -> object:
+    numbers = find(record), find_other(record)
+    if None in numbers:
+        return None
+    try:
+        minuend, subtrahend = (Decimal(str(number)) for number in numbers)  # doubles would add noise to Unix times
+        difference = minuend - subtrahend
+    except ArithmeticError:
+        return _WRONG_TYPE
+    return difference if difference.is_finite() else _WRONG_TYPE
 
 
 def make_converter(name: str, origin: FieldOrigin) -> Converter:

@@ -91,6 +91,8 @@ class Conversion(_Block):
         "the field's default in `set`. Without either, the field is left out of the event.",
     )
     otherwise: Constant | None = Field(None, description="Replaces the values that `map` lacks.")
+    unless: RecordPath | None = Field(None, description="A path. If it has the same value, the field is left out.")
+    minus: RecordPath | None = Field(None, description="The path of a number to subtract, such as a start time.")
     times: float | None = Field(None, description="Multiplies a number, such as 0.01 for cents.")
     scale: int | None = Field(
         None, ge=0, le=100, description="Reads a decimal in Base64 with this number of decimal places."
@@ -140,6 +142,8 @@ class EventEntry(_Block):
             paths += [*self.changes.of, *self.changes.deleted_when]
         for origin in self.fields.values():
             paths += paths_of(origin)
+            if isinstance(origin, Conversion):
+                paths += filter(None, (origin.unless, origin.minus))
         return paths
 
     @property
@@ -264,6 +268,8 @@ def _check_conversions(entry: EventEntry) -> Iterator[FieldProblem]:
             yield ("fields", name, "otherwise"), "requires map; put a default for absent values under set"
         if origin.zone is not None and name != "timestamp":
             yield ("fields", name, "zone"), "is only for timestamp; remove it"
+        if origin.minus is not None and (origin.scale is not None or name == "timestamp"):
+            yield ("fields", name, "minus"), "cannot be used with scale or timestamp; remove it"
         if origin.scale is not None and (origin.map is not None or name == "timestamp"):
             yield ("fields", name, "scale"), "cannot be used with map or timestamp; remove it"
         if origin.times is not None and (origin.map is not None or name == "timestamp"):

@@ -25,6 +25,7 @@ from operations.source_files.conversions import (
     IncompleteRecord,
     as_text,
     make_converter,
+    make_field_finder,
 )
 from operations.source_files.fields import (
     ATTRIBUTE_PREFIX,
@@ -365,5 +366,5 @@ def _compile_entry(
 
 
 def _compile_field(number: int, name: str, origin: FieldOrigin) -> tuple[str, Finder, Converter, MappedField]:
-    paths = paths_of(origin)
-    return name, make_finder(paths), make_converter(name, origin), MappedField(number, name, " or ".join(paths))
+    field = MappedField(number, name, " or ".join(paths_of(origin)))
+    return name, make_field_finder(origin), make_converter(name, origin), field

@@ -15,6 +15,16 @@ def test_a_column_names_the_request_of_exposures_and_outcomes(user):
     assert user.query(IDS) == [(kind, f"r{number}") for kind in ("exposure", "outcome") for number in range(4)]
 
 
+def test_without_that_column_each_row_is_a_request_and_its_cost_has_the_standard_name(user):
+    rows = [f"u{number // 2},2026-06-07 10:00:0{number},{'ab'[number // 2]},{number},9" for number in range(4)]
+    user.imports("calls.csv", "user_id,created_at,variant,cost_usd,cost_cents", *rows)
+    costs = """
+        SELECT second(attempt.event_time), outcome."values"['estimatedCost']
+        FROM events_once AS attempt JOIN events_once AS outcome USING (user_request_id)
+        WHERE attempt.kind = 'exposure' AND outcome."values"['estimatedCost'] IS NOT NULL"""
+    assert user.query(costs) == [(number, number) for number in range(4)]
+
+
 def test_events_keep_their_request(user):
     events = [
         exposure("ada", 1, userRequestId="r1"),

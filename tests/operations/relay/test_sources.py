@@ -15,6 +15,8 @@ from contracts.wire.forms import read_event
 from operations.relay import registry
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import encode_event
+from operations.source_files.fields import EventEntry
+from operations.source_files.mapping import SourceMapping
 from pipeline.runtime.settings import Settings
 from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
 from tests.support.relay import records
@@ -91,12 +93,40 @@ def test_the_go_feature_flag_example_maps_its_records():
 def test_the_litellm_example_maps_its_records():
     exposure, outcome = valid_events("litellm", call_log())
     assert (exposure.model_route, exposure.failed, exposure.trace_id) == ("support_model_b", False, "trace-1")
-    assert outcome.metrics == {"estimatedCost": 0.0141, "latencyMs": 840, "inputTokens": 912, "outputTokens": 188}
+    tokens = {"inputTokens": 912, "outputTokens": 188, "modelCalls": 1}
+    assert outcome.metrics == {"estimatedCost": 0.0141, "latencyMs": 840, **tokens}
     _, cut = valid_events("litellm", call_log(response={"choices": [{"finish_reason": "length"}]}))
     assert (cut.metrics["truncated"], cut.metrics["filtered"]) == (True, False)
-    [failure] = valid_events("litellm", call_log(status="failure", response_cost=0))
+    failure, _ = valid_events("litellm", call_log(status="failure", response_cost=0))
     assert failure.failed
     assert source("litellm").read(message(call_log(metadata={"requester_metadata": None}))) == ([], None, ())
+
+
+@pytest.mark.parametrize(
+    ("logged", "metrics"),
+    [
+        ({"response_cost": 0.0}, {"estimatedCost": None, "outputTokens": 188, "modelCalls": 1}),
+        ({"cache_hit": True, "response_cost": 0.0}, {"estimatedCost": 0, "inputTokens": 0, "modelCalls": 0}),
+        ({"completionStartTime": 1780827330.25, "response_time": 0.25}, {"latencyMs": 840, "timeToFirstTokenMs": 250}),
+        ({"completionStartTime": 1780827330.84}, {"timeToFirstTokenMs": None}),
+        ({"status": "failure"}, {"estimatedCost": 0.0141, "outputTokens": 188}),
+        ({"status": "failure", "response_cost": 0, "prompt_tokens": 0}, {"latencyMs": 840, "inputTokens": None}),
+        ({"response": {"incomplete_details": {"reason": "max_output_tokens"}}}, {"truncated": True}),
+        ({"response": {"status": "completed"}}, {"truncated": False}),
+    ],
+    ids=str,
+)
+def test_the_litellm_example_has_a_right_or_unknown_bill(logged, metrics):
+    _, outcome = valid_events("litellm", call_log(**logged))
+    assert {name: outcome.metrics.get(name) for name in metrics} == metrics
+
+
+@pytest.mark.parametrize(("model", "route"), [("support", None), ("gpt-4.1", "gpt-4.1")])
+def test_a_failure_in_litellm_has_its_cause_and_not_the_alias(model, route):
+    error = {"error_class": "RateLimitError", "error_message": "a secret"}
+    logged = {"status": "failure", "model": model, "model_group": "support", "error_information": error}
+    exposure, _ = valid_events("litellm", call_log(**logged, litellm_call_id="c1"))
+    assert (exposure.model_route, exposure.error_type, exposure.event_id) == (route, "RateLimitError", "c1")
 
 
 def test_each_element_of_an_array_is_mapped_as_a_record():
@@ -250,3 +280,22 @@ def test_the_registry_client_supports_authentication_and_tls(server, tmp_path, u
             schema_registry_ssl_key_password=KEY_PASSWORD,
         )
         assert events(tickets, value) == [SOLVED]
+
+
+@pytest.mark.parametrize(
+    ("origin", "record", "value"),
+    [
+        ({"evidence.calls": "steps"}, {"steps": [{"model": "a", "helper": None}]}, [{"model": "a"}]),
+        ({"evidence.calls": "steps"}, {"steps": '[{"inputTokens": 3}]'}, [{"inputTokens": 3}]),
+        ({"evidence.calls": "steps"}, {"steps": [{"model": "a", "prompt": "a secret"}]}, None),
+        ({"evidence.calls": "steps"}, {"steps": ["a secret"]}, None),
+        ({"wait": {"from": "end", "minus": "start"}}, {"end": "5", "start": 1.5}, 3.5),
+        ({"wait": {"from": "end", "minus": "start"}}, {"end": 5}, None),
+        ({"wait": {"from": "end", "minus": "start"}}, {"end": 5, "start": "soon"}, None),
+    ],
+    ids=str,
+)
+def test_a_list_of_calls_or_a_difference_is_mapped_only_if_it_is_readable(origin, record, value):
+    entry = {"kind": "outcome", "set": {"event": "done", "unitId": "ada"}, "fields": origin}
+    [event] = SourceMapping([EventEntry.model_validate(entry)]).apply(record, "1", 0).events
+    assert event.fields.get(*origin) == value
