@@ -99,8 +99,9 @@ export function callOutcome(
   { metrics, calls }: { metrics: Metrics; calls?: ListedCall[] },
   options: EventOptions,
 ): Message {
-  const values = Object.entries(metrics).filter(([, value]) => isValue(value));
-  const fields = { ...Object.fromEntries(values), "evidence.calls": calls };
+  const fields: Record<string, unknown> = {};
+  for (const name in metrics) if (isValue(metrics[name])) fields[name] = metrics[name];
+  fields["evidence.calls"] = calls;
   return encode("outcome", assignment, "ai_model_call", options, fields, () => {}); // the exposure reports odd fields
 }
 

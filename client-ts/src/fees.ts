@@ -6,6 +6,7 @@ import type { Reply } from "./reply.ts";
 type Json = any;
 
 const TICKS_PER_DOLLAR = 1e10;
+const PLAIN_COUNTS = new Set(["prompt_tokens", "completion_tokens", "input_tokens", "output_tokens", "total_tokens"]);
 
 /** Reads a `usage` as OpenAI, Anthropic, Gemini, Bedrock or a gateway has sent it. */
 export function readFees(report: Json, reply: Reply): void {
@@ -20,6 +21,15 @@ export function readFees(report: Json, reply: Reply): void {
   if (report.iterations?.some((step: Json) => step.type !== "message")) reply.unlistedFee = "a compaction or fallback";
   const details = report.input_tokens_details ?? report.prompt_tokens_details;
   if (details?.cache_write_tokens_details?.ttl_12h_tokens) reply.unlistedFee = "a cache write for 12 hours";
+}
+
+/** Returns whether a report has counts besides its totals. Parsing all reports would slow a run by a third. */
+export function hasSpecialCounts(report: Json): boolean {
+  for (const name in report) {
+    const value = report[name];
+    if (typeof value === "object" ? hasSpecialCounts(value) : value > 0 && !PLAIN_COUNTS.has(name)) return true;
+  }
+  return false;
 }
 
 /** Returns the provider and API flavor under which genai-prices reads a usage report, and the field that holds it. */

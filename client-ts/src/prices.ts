@@ -1,7 +1,7 @@
 /** The cost of a model call. List prices are from the optional package @pydantic/genai-prices, which works offline. */
 
 import { createRequire } from "node:module";
-import { formatOf } from "./fees.ts";
+import { formatOf, hasSpecialCounts } from "./fees.ts";
 import { type Calculate, type Counts, Rates } from "./rates.ts";
 import type { Reply, Usage } from "./reply.ts";
 import { warnOnce } from "./warnings.ts";
@@ -83,7 +83,7 @@ export class Pricing {
 
   /** Reads a usage with genai-prices. A provider with OpenAI's API may count differently, so its own parser comes first. */
   #countsOf(report: unknown, seller: Provider): Counts {
-    const format = formatOf(report);
+    const format = hasSpecialCounts(report) && formatOf(report);
     if (!format) return {};
     const [providerId, flavor, root] = format;
     const hasOwnParser = providerId === "openai" && seller.extractors?.some(({ api_flavor }) => api_flavor === flavor);
@@ -96,7 +96,7 @@ export class Pricing {
     if (minute !== this.#minute) this.#listings.clear();
     this.#minute = minute;
 
-    const key = model + JSON.stringify(context);
+    const key = `${model} ${context.service_tier} ${context.processing} ${context.speed}`;
     if (!this.#listings.has(key)) this.#listings.set(key, this.#findListing(model, context));
     return this.#listings.get(key);
   }

@@ -35,7 +35,7 @@ export class Request {
   #errorType?: string;
   /** The replies and the calls that gave none, in order. */
   readonly #calls: Reply[] = [];
-  readonly #listedErrors = new WeakSet<object>();
+  #listedErrors?: WeakSet<object>;
   readonly #promised: Route;
   readonly #allowsEmpty: boolean;
   #activeAt = this.startedAt;
@@ -147,6 +147,7 @@ export class Request {
   /** Returns whether the request sees this error for the first time, also as the cause of another error. */
   claim(error: unknown): boolean {
     if (!(error instanceof Error)) return true;
+    this.#listedErrors ??= new WeakSet();
     const isNew = !this.#listedErrors.has(error) && !this.#listedErrors.has(error.cause as object);
     this.#listedErrors.add(error);
     return isNew;
