@@ -115,8 +115,9 @@ export class Request {
 
   /** Records an error of the handler. It is a failed call, unless the client has already seen that call fail. */
   failHandler(error: unknown): void {
-    const isKnown = this.#isProblemListed || this.seesAllCalls || this.#answer?.failed;
-    if (finishReason(error) || !(isKnown || this.#answer?.isComplete === false)) this.failCall("step", error);
+    const isOfAnswer = this.#answer?.failed || this.#answer?.isComplete === false;
+    const isNewCall = !(this.#isProblemListed || this.seesAllCalls || isOfAnswer || isAbort(error));
+    if (isNewCall || finishReason(error)) this.failCall("step", error);
     else this.fail(error);
   }
 

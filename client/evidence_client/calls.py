@@ -49,7 +49,6 @@ class CallState:
     raised: type[BaseException] | None = None
     has_failed_call: bool = False
     """Whether the service has declared a failed call, and no answer since."""
-    last_error_type: str | None = None
     is_measured: bool = False
     has_exited: bool = False
     is_recorded: bool = False
@@ -133,11 +132,9 @@ class CallState:
         later = [*takewhile(lambda reader: reader.handled_error == id(error), reversed(self.readers))]
         position = len(self.readers) - len(later)
         latest = self.readers[position - 1] if position else None
-        if not is_helper:
-            self.last_error_type = errors.error_type(error)
-            if latest is not None and latest in self.steps and latest.awaits_error:
-                latest.read_error(error)
-                return
+        if not is_helper and latest is not None and latest in self.steps and latest.awaits_error:
+            latest.read_error(error)
+            return
 
         failure = ReplyReader(self.memory, is_helper=is_helper)
         failure.is_failure = True
@@ -182,10 +179,10 @@ class CallState:
     @property
     def error_type(self) -> str | None:
         """Why the request has failed, if that is known."""
-        answer = self.answer
-        if answer is not None and answer.failed and self.readers[-1] is self.answer_reader:
-            return answer.error_type
-        return self.last_error_type if self.has_failed_call or self.raised else None
+        last_step = next((reader.reply for reader in reversed(self.readers) if not reader.is_helper), None)
+        if last_step is not None and last_step.error_type:
+            return last_step.error_type
+        return self.raised.__name__ if self.raised else None
 
     @property
     def is_empty(self) -> bool:

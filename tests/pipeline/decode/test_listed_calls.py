@@ -4,8 +4,10 @@ import json
 
 import pyarrow as pa
 import pytest
+from jsonschema import Draft202012Validator
 
 from contracts.wire.limits import MAX_LISTED_CALLS
+from operations.schemas import event_schema
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import RecordValidator
 from pipeline.join.stored_values import values_without_ignored_text
@@ -61,6 +63,14 @@ def test_an_unreadable_list_is_ignored_and_the_totals_stay(calls):
     [row] = batch.events.to_pylist()
     assert (row["listed_calls"], dict(row["values"])["estimatedCost"]) == (None, 3)
     assert [field for _, _, field in batch.count_odd_fields()] == ["evidence.calls"]
+
+
+@pytest.mark.parametrize("book", [None, BOOK], ids=["any flag", "our flags"])
+def test_the_json_schema_finds_a_misspelt_or_long_list(book):
+    schema = Draft202012Validator(event_schema("outcome", book))
+    lists = CALLS, [{"cost": 1}], [{}] * (MAX_LISTED_CALLS + 1)
+    events = [{"event": "ai_model_call", "unitId": "ada", "evidence.calls": calls} for calls in lists]
+    assert [*map(schema.is_valid, events)] == [True, False, False]
 
 
 def test_lists_are_decoded_quickly(monkeypatch):
