@@ -134,7 +134,7 @@ def test_litellm_shows_the_guard_a_costly_candidate(tmp_path):
         play.relay("litellm", logged_call(number, variation, number, cost))
     play.work(close=False)
 
-    guard, *_ = detectors_of(play.contract())
+    [guard] = [detector for detector in detectors_of(play.contract()) if detector.name == "gross_harm"]
     start = to_microseconds(TIME)
     events = read_history(play.root, [guard], play.contract().version, 0, start + HOUR).observations[guard.name]
     signal, *_ = find_signal_changes(guard, events, TimeRange(start, start + HOUR // 12), {})
