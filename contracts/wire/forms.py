@@ -349,14 +349,7 @@ def _strict_reader(convert: Standardizer) -> FieldReader:
     return lambda value, _odd: convert(value)
 
 
-_SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
-    "eventId": _strict_reader(_as_event_id),
-    "fallbackUsed": _strict_reader(_as_boolean),
-    "failed": _strict_reader(_as_boolean),
-    "confirmed": _strict_reader(_as_boolean),
-    "value": _strict_reader(as_number),
-    "severity": _strict_reader(_as_severity),
-    "timestamp": _strict_reader(_as_time),
+LENIENT_READERS: Final[Mapping[str, FieldReader]] = {
     "attributes": partial(_read_text_map, "attributes"),
     "settings": partial(_read_text_map, "settings"),
     "segments": _read_segments,
@@ -366,6 +359,17 @@ _SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
     CALLS_FIELD: _read_listed_calls,
     "traceId": _text_reader(MAX_NAME_LENGTH, "traceId"),
     REQUEST_ID: _text_reader(MAX_NAME_LENGTH, REQUEST_ID),
+}
+"""The standard fields whose unreadable values are ignored."""
+_SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
+    "eventId": _strict_reader(_as_event_id),
+    "fallbackUsed": _strict_reader(_as_boolean),
+    "failed": _strict_reader(_as_boolean),
+    "confirmed": _strict_reader(_as_boolean),
+    "value": _strict_reader(as_number),
+    "severity": _strict_reader(_as_severity),
+    "timestamp": _strict_reader(_as_time),
+    **LENIENT_READERS,
 }
 FIELD_READERS: Final[Mapping[Kind, Mapping[str, FieldReader]]] = {
     kind: {

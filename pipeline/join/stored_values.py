@@ -1,7 +1,7 @@
 """The JSON that the table `unjoined` keeps of a record, so that the record can be replayed from the lake.
 
 A record may have texts that workers ignore, such as a user's comment, and the lake must not keep those. So only a
-record of standard fields and numbers is kept as it was sent. Any other record is written anew from its columns.
+record of readable standard fields and numbers is kept as it was sent. Any other is written anew from its columns.
 """
 
 from typing import Any, Final
@@ -13,6 +13,7 @@ import pyarrow as pa
 from contracts.events import MODELS
 from contracts.records import strip_registry_framing
 from contracts.wire.columns import Kind, plain_type
+from contracts.wire.forms import LENIENT_READERS, OddField
 from sinks.formats.arrays import map_entries
 
 _decode_flat: Final = msgspec.json.Decoder(dict[str, str | float | bool | list[str] | dict[str, str] | None]).decode
@@ -39,12 +40,18 @@ def values_without_ignored_text(events: pa.Table) -> pa.Array:
 
 
 def _is_plain(value: bytes, kind: Kind) -> bool:
-    """Return whether only standard fields of a record have text."""
+    """Return whether only standard fields of a record have text, and workers ignore none of it."""
     try:
         fields = _decode_flat(value)
     except ValueError:
         return False
-    return all(type(fields[name]) in _NUMBER_TYPES for name in fields.keys() - _STANDARD_NAMES[kind])
+    if any(type(fields[name]) not in _NUMBER_TYPES for name in fields.keys() - _STANDARD_NAMES[kind]):
+        return False
+
+    ignored: list[OddField] = []
+    for name in fields.keys() & LENIENT_READERS.keys():
+        LENIENT_READERS[name](fields[name], ignored)
+    return not ignored
 
 
 def _encode(events: pa.Table) -> list[bytes]:

@@ -19,6 +19,8 @@ RECORDS = {
     "text": ("outcome", outcome("ada", 1, comment=SECRET, cost=0.25, attributes={"plan": "pro"}, segments=["paid"])),
     "object": ("outcome", outcome("ada", 1, eventId="e", userRequestId="r", messages=[{"content": SECRET}])),
     "list": ("outcome", outcome("ada", 1, tags=[SECRET])),
+    "attributes as text": ("outcome", outcome("ada", 1, attributes=json.dumps({"note": SECRET}))),
+    "segments as an object": ("outcome", outcome("ada", 1, segments={"note": SECRET})),
     "no timestamp": ("outcome", json.dumps({"event": "done", "comment": SECRET, **NAMES}).encode()),
     "guardrail": ("guardrail", json.dumps(GUARDRAIL | {"quote": SECRET}).encode()),
 }
@@ -43,13 +45,14 @@ def test_a_replay_from_the_lake_is_the_same_event_without_its_ignored_text(tmp_p
     assert replayed == original | ({"checksum": replayed["checksum"]} if original["event_id"] else {})
 
 
-def test_an_exposure_keeps_its_route_and_settings():
-    value = exposure("ada", 1, prompt=SECRET, settings={"effort": "high"}, failed=True, eventId="e")
+@pytest.mark.parametrize("ignored", [{"prompt": SECRET}, {"errorType": f"400 for the prompt {SECRET * 30}"}])
+def test_an_exposure_keeps_its_route_and_settings(ignored):
+    value = exposure("ada", 1, settings={"effort": "high"}, failed=True, eventId="e", **ignored)
     lab = Lab()
     lab.publish("exposures", value, value)
     lab.checkpoint(lab.reader(), close=True, everything=True)
     [row] = lab.rows("unjoined")
-    expected = {name: field for name, field in json.loads(value).items() if name != "prompt"}
+    expected = {name: field for name, field in json.loads(value).items() if name not in ignored}
     assert json.loads(row["value"]) == expected | {"timestamp": "2026-06-07T01:00:00.000000Z"}
 
 
