@@ -86,6 +86,7 @@ REASONS: Final[Mapping[int, DropReason]] = {
     KafkaError._MSG_TIMED_OUT: "timed_out",  # noqa: SLF001  # librdkafka's names for its own errors
     KafkaError.MSG_SIZE_TOO_LARGE: "too_large",
 }
+FATAL: Final = KafkaError._FATAL  # noqa: SLF001  # how `produce` reports it, and not with `KafkaError.fatal`
 PURGED: Final = (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT)  # noqa: SLF001
 
 
@@ -358,7 +359,7 @@ class SenderLoop:
         try:
             self._hand_over(self._producer, message)
         except KafkaException as refusal:
-            if not refusal.args[0].fatal():
+            if refusal.args[0].code() != FATAL:
                 raise
             self._hand_over(self._replace_producer(refusal.args[0]), message)
 

@@ -251,6 +251,24 @@ def test_a_fatal_error_loses_only_the_events_that_the_broker_refused() -> None:
     assert (publisher.counts().acknowledged, publisher.counts().dropped) == (19, {"delivery_failed": 1})
 
 
+def test_events_wait_for_a_new_producer_if_produce_meets_the_fatal_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Slow(Producer):  # type: ignore[misc]  # which is untyped
+        """A producer that has time to fail between two events of a batch."""
+
+        def produce(self, *arguments: Any, **named: Any) -> None:  # as librdkafka's
+            time.sleep(0.1)
+            super().produce(*arguments, **named)
+
+    names: Any = dict.fromkeys(("exposure", "outcome", "guardrail"), "t")
+    with mock_brokers(["t"], [KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER], 0) as address:
+        publisher = KafkaPublisher({"bootstrap.servers": address, "batch.num.messages": 1}, topics=names)
+        monkeypatch.setattr("evidence_client.kafka.Producer", Slow)
+        for _ in range(12):
+            publisher.publish(message(1))
+        assert publisher.close(30) == 0
+    assert (publisher.counts().acknowledged, publisher.counts().dropped) == (11, {"delivery_failed": 1})
+
+
 def test_an_error_of_the_producer_loses_only_one_event(topics: Topics, monkeypatch: pytest.MonkeyPatch) -> None:
     faults: dict[str, list[Exception]] = {"produce": [BufferError(), RuntimeError()], "poll": [RuntimeError()]}
 
