@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from difflib import get_close_matches
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -113,18 +114,23 @@ def try_sources(settings: Settings, count: int, topics: Sequence[str]) -> list[S
 
     trials = []
     for topic in topics or sources:
-        newest = _read_newest(settings, topic, count)
-        messages = [message for message in newest if not forgotten.mentions(_as_record(message))]
         source = sources.get(topic)
+        newest = _read_newest(settings, topic, count)
+        messages = [message for message in newest if not any(map(forgotten.mentions, _as_records(message, source)))]
         trials.append(
             _explore(topic, messages, formats) if source is None else _try_source(topic, messages, source, validator)
         )
     return trials
 
 
-def _as_record(message: Message) -> Record:
+def _as_records(message: Message, source: RelaySource | None) -> Iterator[Record]:
+    """Yield the record, and then its events: only the source file knows the record's format and its unit's field."""
     timestamp_type, timestamp = message.timestamp()
-    return Record(message.offset() or 0, timestamp, timestamp_type, message.key(), message.value())
+    record = partial(Record, message.offset() or 0, timestamp, timestamp_type, message.key())
+    yield record(message.value())
+    for event in source.read(message).events if source else ():
+        with suppress(ArithmeticError, ValueError):  # the trial reports it
+            yield record(encode_event(event.fields))
 
 
 def _read_newest(settings: Settings, name: str, count: int) -> list[Message]:

@@ -288,3 +288,15 @@ def test_data_of_a_forgotten_person_is_erased_and_does_not_return(shop, tmp_path
     RelayRetry(shop.settings).since(0)
     shop.deployment.read_to_end("--close-windows")
     assert files_with(home, person) == []
+
+
+def test_trying_a_source_file_shows_no_forgotten_unit(shop):
+    """A short ID is not searched for in a record's text, and only the source file says which field is the unit."""
+    topic = shop.source("orders", ORDERS, 1)
+    shop.publish(topic, [order(1, user=4711), order(2, user=4712, id="4711")])
+    shop.relay_to_end()
+    shop.deployment.read_to_end()
+    ErasureRequest(shop.settings.lake, ["4711"], clock=Clock().now, new_id=lambda: uuid4().hex[:12]).run(str)
+
+    [trial] = try_sources(shop.settings, 2, [topic])
+    assert [[event.event["unitId"] for event in record.events] for record in trial.records] == [["4712", "4712"]]
