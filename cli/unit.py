@@ -24,7 +24,7 @@ from cli.progress import delayed_progress
 from contracts.text.one_line import safe_text
 from pipeline.runtime.settings import load
 from readout.format import label, trace_address
-from readout.show.unit_words import headline, metric_value, numbers, timeline
+from readout.show.unit_words import first_rejected, headline, metric_value, numbers, timeline
 from readout.unit_result import PathOfUnit, UnitUnderFlag
 
 _FIXED_COLUMNS_WIDTH: Final = 48  # the width of a timeline without its details column
@@ -97,9 +97,8 @@ def _references(flag: UnitUnderFlag, trace_url: str | None) -> Iterator[Text]:
     if any(record.trace_id for record in flag.records):
         yield Text()
         yield from _traces(flag, trace_url)
-    refused = [record for record in flag.records if record.fate == "refused" and record.reason != "rerouted"]
-    if refused:
-        yield Text(f"\nWhat is wrong with a rejected record: evidence dlq show {safe_text(refused[0].place)}", "dim")
+    if rejected := first_rejected(flag):
+        yield Text(f"\nWhat is wrong with a rejected record: evidence dlq show {safe_text(rejected)}", "dim")
     yield Text()
 
 

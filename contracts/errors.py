@@ -1,5 +1,7 @@
 """The errors that this software reports. Each message is one line that says what is wrong and how to fix it."""
 
+from collections.abc import Sequence
+
 from contracts.text.one_line import shorten
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
 
@@ -46,6 +48,15 @@ class UnknownExperiment(EvidenceError):
 
 class UnknownUnit(EvidenceError):
     """The lake has no record of such a unit."""
+
+    def __init__(self, problem: str, similar_ids: Sequence[str] = ()) -> None:
+        super().__init__(problem, similar_ids)
+        self.problem = problem
+        self.similar_ids = similar_ids
+
+    def __str__(self) -> str:
+        suggestions = ", ".join(map(repr, self.similar_ids))
+        return f"{self.problem}; similar IDs: {suggestions}" if suggestions else self.problem
 
 
 class LakeError(EvidenceError):

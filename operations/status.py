@@ -59,6 +59,8 @@ from unit_metrics.views import query_tables
 TIMEOUT_S: Final = 5.0
 """How long to wait for the brokers."""
 
+RESTART_EXPORT: Final = "start it again; to retire it, run it once without --every"
+
 _MIN_FREE_BYTES: Final = 100_000_000
 """A disk counts as full if its free space is below both this size and 1% of the disk.
 
@@ -603,10 +605,7 @@ def export_risks(exports: Iterable[TablesExport], now: Instant) -> Iterator[Pipe
             continue
         subject = f"The export to {export.place}"
         if not export.is_running(now):
-            yield PipelineBlocker(
-                f"{subject} has been silent for {duration(now - export.seen_at)}.",
-                "start it again; to retire it, run it once without --every",
-            )
+            yield PipelineBlocker(f"{subject} has been silent for {duration(now - export.seen_at)}.", RESTART_EXPORT)
         elif export.problem:
             text, _, fix = export.problem.partition("; ")
             yield PipelineBlocker(f"{subject} fails: {text}.", fix or "see its log")

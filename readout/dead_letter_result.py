@@ -23,6 +23,7 @@ class DeadLetterCount(msgspec.Struct, frozen=True):
     newest: datetime
     example: str
     """The position of the newest dead letter, in the form that `evidence dlq show` takes."""
+    first: datetime
 
     @property
     def fault(self) -> str:

@@ -187,3 +187,8 @@ def _sign(value: float) -> str:
 def clock_time(time: datetime, now: datetime) -> str:
     """Return a time as in 14:05, with its date unless that is today."""
     return f"{time:%H:%M}" if time.date() == now.date() else moment(time)
+
+
+def with_visible_spaces(name: str) -> str:
+    """Return a name, in quotes if it begins or ends with a space: `'control '` is not `control`."""
+    return name if name == name.strip() else repr(name)

@@ -299,7 +299,10 @@ class RequestStats:
     unanswered: MetricStats = MetricStats(ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
     """The share of a unit's requests that failed or were cancelled. Each unit has the same weight."""
     rates: Mapping[str, MetricSample] = field(default_factory=dict)
-    """The candidate's `fallback`, `failure` and `unanswered` rates, as rules count them, and `reported_fallback`."""
+    """The candidate's `fallback`, `failure` and `unanswered` rates, as rules count them, and `reported_fallback`.
+
+    `control_fallback` and `control_latest_fallback` are control's.
+    """
     own_route_share: float = 1.0
     control_route_share: float = 0.0
     """The shares of the candidate's calls that ran its own route, and that ran control's route."""

@@ -30,16 +30,15 @@ _TRACES: Final = """\
 ), exposed AS (  -- the exposure of each unit that went wrong, else the last one
   SELECT unit_id, trace_id, event_time
   FROM all_events
-  WHERE flag_key = {flag} AND variation = {variation} AND kind = 'exposure' AND trace_id IS NOT NULL
-    AND event_time < '{until}'
+  WHERE flag_key = {flag} AND variation = {variation} AND kind = 'exposure' AND event_time < '{until}'
   QUALIFY row_number() OVER (
-    PARTITION BY unit_id ORDER BY fallback_used OR coalesce(failed, false) DESC, event_time DESC
+    PARTITION BY unit_id ORDER BY fallback_used OR coalesce(failed, false) DESC, trace_id IS NULL, event_time DESC
   ) = 1
 )
 SELECT unit_id, trace_id
 FROM exposed JOIN affected USING (unit_id)
 WHERE harm IS NOT NULL
-ORDER BY harm DESC, event_time DESC
+ORDER BY harm DESC, trace_id IS NULL, event_time DESC
 LIMIT {limit}"""
 
 
@@ -78,7 +77,7 @@ def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> 
     since = min(since, signal.evidence.since) - wait_of(signal)
     history = read_history(lake, [detector], detector.contract.version, since, until)
     history = replace(history, until=max(history.until, signal.time))
-    traces: list[tuple[str, str]] = []
+    traces: list[tuple[str, str | None]] = []
     if affected := detector.harm_sql(signal):
         query = traces_query(signal, *affected)
         with read_with_retries(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:

@@ -125,9 +125,9 @@ def render_explanation(
     if explanation["incidents"]:
         parts += _severe_issues(explanation["incidents"], trace_url)
     for number, trace in enumerate(() if explanation["incidents"] else explanation["traces"]):
-        head = "" if number else "\nTraces of affected units\n"
-        address = safe_text(trace_address(trace["trace_id"], trace_url))
-        parts.append(Text.assemble((head, "bold"), address, (f"  {safe_text(trace['unit_id'])}", "dim"), no_wrap=True))
+        head = "" if number else "\nAffected units\n"
+        address = f"  {safe_text(trace_address(trace['trace_id'], trace_url))}" if trace["trace_id"] else ""
+        parts.append(Text.assemble((head, "bold"), safe_text(trace["unit_id"]), (address, "dim"), no_wrap=True))
     if explanation["query"]:
         escaped = re.sub(r'([\\"$`])', r"\\\1", explanation["query"])  # for a shell
         parts.append(Text(f'\nSee it: evidence query "\n{escaped}"', "dim"))

@@ -35,7 +35,7 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import BATCH, WAIT_S, new_consumer
 from pipeline.runtime.kafka.topics import create_topics
 from pipeline.runtime.settings import PREFIX, Settings
-from readout.show.web.site import path_segment
+from readout.show.web.site import flag_link
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
@@ -110,7 +110,7 @@ class DevSession:
         respond = ["respond", *_QUICK_RESPONSES, "--pages-url", pages_url, *responder_options]
         self._start_command(respond, variables)
 
-        page = f"/{path_segment(first_flag.flag_key)}"
+        page = f"/{flag_link(first_flag.flag_key)}"
         while not _has_page(port, page):
             if not self._keeps_running():
                 return settings

@@ -11,6 +11,8 @@ from typing import Final, Generic, TypeVar
 
 from contracts.errors import EvidenceError, FilesReplaced, OutOfMemory, ReadoutAborted, StorageUnavailable
 from readout.show.web.site import PageAge
+from sinks.committing.lineage import LAKE_FILE
+from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
 
@@ -23,8 +25,9 @@ _T = TypeVar("_T")
 class CachedResult(Generic[_T]):
     """The last result of a computation. At most one refresh runs at a time. Use it in one event loop."""
 
-    def __init__(self, compute: Callable[[], _T]) -> None:
+    def __init__(self, compute: Callable[[], _T], storage: Storage) -> None:
         """`compute` may return the current `value` itself, to say that nothing has changed."""
+        self._storage = storage
         self._compute = compute
         self._running: asyncio.Task[None] | None = None
         self._attempted_at = -math.inf  # monotonic seconds
@@ -113,3 +116,6 @@ class CachedResult(Generic[_T]):
             return began, self._compute()
         finally:
             self.attempt_s = (datetime.now(UTC) - began).total_seconds()
+            # An unmounted lake looks like a lake without flags and records, so neither a result nor an error is true.
+            if self.value is not None and not self._storage.exists(LAKE_FILE):
+                raise StorageUnavailable("the lake is no longer there; check that it is mounted")

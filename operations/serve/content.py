@@ -8,7 +8,7 @@ from datetime import datetime
 
 import msgspec
 
-from contracts.errors import DamagedFile
+from contracts.errors import DamagedFile, UnknownUnit
 from contracts.flags import Contract
 from contracts.times import to_datetime
 from operations.live_facts import create_live_facts
@@ -210,8 +210,18 @@ def render_readout(settings: Settings, flag_key: str, experiment: str | None) ->
 def render_unit(settings: Settings, unit_id: str, *, in_full: bool) -> str:
     """Return the page of a unit. Raises UnknownUnit if the lake has no record of it.
 
-    In a large lake, the page has only the unit's records, and links to the page `in_full`.
+    A pasted ID may have stray spaces, so it is also tried without them.
     """
+    try:
+        return _render_exact_unit(settings, unit_id, in_full=in_full)
+    except UnknownUnit:
+        if unit_id == unit_id.strip():
+            raise
+    return _render_exact_unit(settings, unit_id.strip(), in_full=in_full)
+
+
+def _render_exact_unit(settings: Settings, unit_id: str, *, in_full: bool) -> str:
+    """In a large lake, the page has only the unit's records, and links to the page `in_full`."""
     lookup = UnitLookup.read(settings.lake, unit_id, create_live_facts)
     if not in_full and (preview := lookup.preview()):
         return unit_page(preview, settings.trace_url, is_preview=True)

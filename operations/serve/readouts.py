@@ -18,6 +18,7 @@ from operations.serve.cache import CachedResult
 from operations.serve.content import RenderedReadout, SiteCatalog, render_readout
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
+from sinks.storage import open_storage
 from sinks.storage.shared_reads import SharedReads
 
 SLOW_READOUT_S: Final = 5.0
@@ -32,7 +33,7 @@ class CachedReadout(CachedResult[RenderedReadout]):
     """The readout of one experiment. A refresh computes it only if its fingerprint has changed."""
 
     def __init__(self, lake: str, flag_key: str, render: Callable[[], RenderedReadout]) -> None:
-        super().__init__(lambda: self.reads.or_new(_MAX_SHARED_AGE_S).run(self._render_if_changed))
+        super().__init__(lambda: self.reads.or_new(_MAX_SHARED_AGE_S).run(self._render_if_changed), open_storage(lake))
         self._lake = lake
         self._render = render
         self._seen: ReadoutInputs | None = None

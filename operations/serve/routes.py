@@ -1,22 +1,23 @@
 """The server's routes and their handlers."""
 
 import asyncio
+import math
 import re
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
-from operations.serve.cache import CachedResult
 from operations.serve.content import render_unit
 from operations.serve.readouts import CachedReadout
-from operations.serve.site import FRESH_S, SiteContent, if_ready
+from operations.serve.site import SiteContent, if_ready
 from pipeline.runtime.clock import Clock
 from readout.observe.data_quality.dead_letters import count_relay_letters
 from readout.show.web.dead_letters import dead_letters_page
@@ -26,7 +27,7 @@ from readout.show.web.overview import FlagRow, by_urgency, overview_page, owned_
 from readout.show.web.pipeline import pipeline_page
 from readout.show.web.right_now import pending_page, replace_right_now, right_now_section
 from readout.show.web.signals import incident_page, incidents_page
-from readout.show.web.site import PageAge, path_segment, render, with_age, with_pipeline_problem, with_refresh
+from readout.show.web.site import PageAge, flag_link, render, with_age, with_pipeline_problem, with_refresh
 from signals.explanation import explain_incident
 from signals.incidents import find_by_prefix
 from sinks.pipeline_health import FlagGuard
@@ -37,8 +38,8 @@ _FIRST_READOUT_S: Final = 3.0
 _CHART_S: Final = 3.0
 """How long an incident's page waits for its chart. The page's advice is more urgent, and needs no query."""
 
-_OUTDATED_S: Final = 2 * FRESH_S
-_PENDING_RELOAD: Final = "5"  # seconds
+_PENDING_S: Final = 5.0
+_SECTIONS: Final = frozenset({"pipeline", "signals", "dead-letters", "docs"})
 _SIGNAL_ID: Final = re.compile(r"[0-9a-f]{8,16}")
 
 
@@ -61,6 +62,7 @@ class SiteRoutes:
             "/signals/{id}": self._incident,
             "/dead-letters/": self._dead_letters,
             "/dead-letters/{flag:[^/]+}": self._dead_letters,
+            "/docs/": self._manual,
             "/docs/{page}": self._manual,
             "/{flag:.+}": self._readout,
         }
@@ -73,8 +75,10 @@ class SiteRoutes:
         app.middlewares.extend([self._warn_of_pipeline_problem, self._explain_errors])
 
     async def _overview(self, request: web.Request) -> web.Response:
-        """Serve the list of all flags, those of `?owner=NAME`, or the page of `?unit=ID`."""
-        if unit_id := request.query.get("unit", "").strip():
+        """Serve the list of all flags, those of `?owner=NAME`, or the page of `?unit=ID` or `?flag=KEY`."""
+        if "flag" in request.query:
+            return await self._readout(request)
+        if (unit_id := request.query.get("unit", "")).strip():
             render_page = partial(render_unit, self._site.settings, unit_id, in_full="full" in request.query)
             return _html_response(await self._site.look_up(render_page))
         rows, letters = await self._overview_rows()
@@ -120,14 +124,16 @@ class SiteRoutes:
     async def _readout(self, request: web.Request) -> web.Response:
         """Serve a flag's cached readout, with the last hour's requests brought up to date.
 
-        A path with further slashes is redirected to the flag's escaped key.
+        A path with further slashes is redirected to the flag's escaped key. A section such as `/signals` gets its
+        slash, unless a flag has that name.
         """
-        flag_key = request.match_info["flag"]
+        flag_key = _flag_of(request) or ""
+        if flag_key in _SECTIONS and not self._site.has_flag(flag_key):
+            return await self._add_slash(request)
         if (root := self._link_to_root(request)) != "./":  # the page's links are relative to the root
             flag_key = flag_key.strip("/")
             await self._site.check_known(flag_key)
-            location = f"{root}{path_segment(flag_key)}?{request.rel_url.raw_query_string}"
-            raise web.HTTPFound(location.rstrip("?"))
+            raise _redirect(request, root + flag_link(flag_key))
 
         experiment = request.query.get("experiment") or None
         entry = await self._site.readout(flag_key, experiment, _FIRST_READOUT_S)
@@ -161,7 +167,7 @@ class SiteRoutes:
     async def _incidents(self, _: web.Request) -> web.Response:
         """Serve the list of all incidents, first those that need attention."""
         catalog = await self._site.current_catalog()
-        return _cached_html(incidents_page(catalog.statuses, Clock().now()), self._site.catalog)
+        return self._live_html(incidents_page(catalog.statuses, Clock().now()), self._site.catalog.age)
 
     async def _incident(self, request: web.Request) -> web.Response:
         """Serve the page of an incident, by the start of its ID or a signal's. A slow or failed chart is left out."""
@@ -181,11 +187,9 @@ class SiteRoutes:
         try:
             details, entry = await asyncio.wait_for(self._site.detail(key, explain), _CHART_S)
         except TimeoutError:
-            response = _cached_html(render_page("The chart is being computed."), self._site.catalog)
-            response.headers["Refresh"] = _PENDING_RELOAD
-            return response
+            return self._live_html(render_page("The chart is being computed."), self._site.catalog.age, _PENDING_S)
         except EvidenceError as error:
-            return _cached_html(render_page(f"There is no chart: {error}."), self._site.catalog)
+            return self._live_html(render_page(f"There is no chart: {error}."), self._site.catalog.age)
         return self._live_html(render_page(details, self._site.settings.trace_url), entry.age)
 
     async def _dead_letters(self, request: web.Request) -> web.Response:
@@ -198,17 +202,17 @@ class SiteRoutes:
 
         count_relayed = partial(count_relay_letters, self._site.settings.lake, flag_key)
         relayed, _ = await self._site.detail(("relay letters", flag_key), count_relayed)
-        return _cached_html(dead_letters_page(flag_key, groups, relayed), entry)
+        return self._live_html(dead_letters_page(flag_key, groups, relayed), entry.age)
 
     async def _manual(self, request: web.Request) -> web.Response:
         """Serve a page of the manual."""
-        name = request.match_info["page"].removesuffix(".md")
+        name = request.match_info.get("page", "README").removesuffix(".md")
         if name not in manual_pages():
             return self._error_response(request, HTTPStatus.NOT_FOUND, "The manual has no such page.")
         return _html_response(await asyncio.to_thread(manual_page, name))
 
-    async def _add_slash(self, _: web.Request) -> web.Response:
-        raise web.HTTPFound(f"{self._prefix}/")
+    async def _add_slash(self, request: web.Request) -> web.Response:
+        raise _redirect(request, f"./{request.rel_url.raw_name}/")
 
     @web.middleware
     async def _warn_of_pipeline_problem(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -216,7 +220,7 @@ class SiteRoutes:
         response = await handler(request)
         if isinstance(response, web.Response) and response.content_type == "text/html":
             health = self._site.health()
-            flag_key = request.match_info.get("flag")
+            flag_key = _flag_of(request)
             problem = health.guard_of(flag_key).problem if flag_key else health.problem
             response.text = with_pipeline_problem(response.text or "", problem, self._link_to_root(request))
         return response
@@ -226,22 +230,29 @@ class SiteRoutes:
         """Turn our errors into responses: 404 for an unknown flag or unit, and otherwise 503."""
         try:
             return await handler(request)
-        except (UnknownFlag, UnknownUnit) as error:
+        except UnknownUnit as error:
+            return self._error_response(request, HTTPStatus.NOT_FOUND, error.problem, error.similar_ids)
+        except UnknownFlag as error:
             return self._error_response(request, HTTPStatus.NOT_FOUND, str(error))
         except EvidenceError as error:
             return self._error_response(request, HTTPStatus.SERVICE_UNAVAILABLE, str(error))
 
-    def _live_html(self, page: str, age: PageAge) -> web.Response:
+    def _live_html(self, page: str, age: PageAge, max_interval_s: float = math.inf) -> web.Response:
         """Return a cached page with its age. It keeps refreshing itself while it is open."""
         page = with_age(page, age, datetime.now(UTC))
-        return _html_response(with_refresh(page, self._site.live_s))
+        return _html_response(with_refresh(page, min(self._site.live_s, max_interval_s)))
 
-    def _error_response(self, request: web.Request, status: HTTPStatus, text: str) -> web.Response:
-        """Return an error as JSON for API paths, and otherwise as a page."""
+    def _error_response(
+        self, request: web.Request, status: HTTPStatus, text: str, similar_ids: Sequence[str] | None = None
+    ) -> web.Response:
+        """Return an error as JSON for API paths, and otherwise as a page. The page of an outage waits for its end."""
         if request.path.startswith(f"{self._prefix}/api/"):
             return web.json_response({"error": text}, status=status)
-        title = "Not found" if status == HTTPStatus.NOT_FOUND else "This page cannot be computed"
-        return _html_response(render("message.html", root=self._link_to_root(request), title=title, text=text), status)
+        is_outage = status != HTTPStatus.NOT_FOUND
+        title = "This page cannot be computed" if is_outage else "Not found"
+        page = render("message.html", self._link_to_root(request), title=title, text=text, similar_ids=similar_ids)
+        waits = is_outage and "unit" not in request.query  # each look-up reads the lake
+        return _html_response(with_refresh(page, self._site.live_s) if waits else page, status)
 
     def _link_to_root(self, request: web.Request) -> str:
         """Return the relative link from the requested page to the overview."""
@@ -252,6 +263,16 @@ class SiteRoutes:
 async def health(_: web.Request) -> web.Response:
     """Report that the process is alive. Does not check the lake, because runbooks are needed while the lake is down."""
     return web.json_response({"live": True})
+
+
+def _redirect(request: web.Request, link: str) -> web.HTTPFound:
+    """Return a redirect to a relative link, which keeps the request's query."""
+    query = request.rel_url.raw_query_string
+    return web.HTTPFound(f"{link}{'&' if '?' in link else '?'}{query}" if query else link)
+
+
+def _flag_of(request: web.Request) -> str | None:
+    return request.match_info.get("flag") or request.query.get("flag")
 
 
 def _overview_row(entry: CachedReadout, guard: FlagGuard) -> FlagRow:
@@ -267,14 +288,6 @@ def _overview_row(entry: CachedReadout, guard: FlagGuard) -> FlagRow:
 
 def _html_response(page: str, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
     return web.Response(body=page.encode(errors="replace"), status=status, content_type="text/html", charset="utf-8")
-
-
-def _cached_html(page: str, entry: CachedResult[Any]) -> web.Response:
-    """Return a cached page with its age. An outdated page reloads itself until its refresh has ended."""
-    response = _html_response(with_age(page, entry.age, datetime.now(UTC)))
-    if entry.staleness > _OUTDATED_S:
-        response.headers["Refresh"] = _PENDING_RELOAD
-    return response
 
 
 def _json_response(body: bytes, computed_at: datetime) -> web.Response:

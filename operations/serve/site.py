@@ -56,7 +56,7 @@ class SiteContent:
         self.settings = settings
         self._storage = open_storage(settings.lake)
         self._health = HealthReader(self._storage)
-        self.catalog = CachedResult(CatalogReader(settings.lake, self._health).read)
+        self.catalog = CachedResult(CatalogReader(settings.lake, self._health).read, self._storage)
         self._readouts = ReadoutCache(settings, self.catalog, self.fresh_s)
         self._details: dict[Hashable, CachedResult[Any]] = {}
         self._threads = {name: ThreadPoolExecutor(1, name) for name in ("catalog", "health", "details", "lookups")}
@@ -95,6 +95,10 @@ class SiteContent:
             await self.catalog.refresh(self._threads["catalog"])
         return await self.current_catalog()
 
+    def has_flag(self, flag_key: str) -> bool:
+        """Return whether the last catalog has a flag. It never waits for the lake."""
+        return self.catalog.value is not None and flag_key in self.catalog.value.experiments
+
     async def check_known(self, flag_key: str, experiment: str | None = None) -> None:
         """Raise UnknownFlag unless the catalog has the flag, and the experiment."""
         experiments = (await self.current_catalog()).experiments
@@ -130,7 +134,7 @@ class SiteContent:
         key = ("activity", contract.version)
         if key not in self._details:
             reader = ActivityReader(self._storage, contract)
-            self._details[key] = CachedResult(lambda: reader.read(Clock().now()))
+            self._details[key] = CachedResult(lambda: reader.read(Clock().now()), self._storage)
 
         entry: CachedResult[RecentActivity] = self._details[key]
         if entry.staleness > self.live_s or entry.computed_at < not_before:
@@ -148,7 +152,7 @@ class SiteContent:
 
     async def detail(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, CachedResult[Any]]:
         """Return the content of a page that is computed on request, and its cache entry."""
-        entry = self._details.setdefault(key, CachedResult(compute))
+        entry = self._details.setdefault(key, CachedResult(compute, self._storage))
         return await entry.get(self._threads["details"], self.fresh_s), entry
 
     async def dead_letters(self) -> tuple[OpenDeadLetters, CachedResult[Any]]:
@@ -182,7 +186,7 @@ class SiteContent:
 
     async def _exports(self) -> list[ExportOverview] | None:
         """Return the exports of tables; None if they are not read yet. Waits up to a second for a newer result."""
-        read = CachedResult(lambda: describe_exports(self._storage, Clock().now()))
+        read = CachedResult(lambda: describe_exports(self._storage, Clock().now()), self._storage)
         entry: CachedResult[list[ExportOverview]] = self._details.setdefault("exports", read)
         if entry.staleness > self.live_s:
             await asyncio.wait([entry.refresh(self._threads["live"])], timeout=_RETRY_S)

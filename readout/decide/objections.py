@@ -71,7 +71,7 @@ class Cause(Enum):
         "Give its route a fallback or another provider. One incident is tolerated, and one more for each week.",
     )
     FALLS_BACK = CauseWording(
-        "route", "In its last day of traffic, {share:share} of {candidate}'s requests used a fallback."
+        "route", "In its last day of traffic, {share:share} of {candidate}'s requests used a fallback{against}."
     )
     CROSSED_RATE = CauseWording("threshold", "For {candidate}, {metrics} is too high.")
     FAILS = CauseWording("failures", "Of {candidate}'s requests, {share:rate} failed or were cancelled.")
@@ -340,7 +340,8 @@ class Cause(Enum):
     RULE_FIRED = CauseWording("rollback_rule", "A rollback rule has fired for {candidate}.")
     TELEMETRY = CauseWording("rollback_rule", "Telemetry is missing: see evidence signals.")
     THRESHOLD = CauseWording(
-        "threshold", "Over all units of {candidate}, {metrics} is {amount}, {side} the threshold of {threshold}."
+        "threshold",
+        "Over all units of {candidate}, {metrics} is {amount}, {side} the threshold of {threshold}{against}.",
     )
     FAR_WORSE = CauseWording(
         "provisional", "Far worse on {metrics} so far: {value}, against {control_value} in {control}."

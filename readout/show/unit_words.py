@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from contracts.text.formatting import amount, in_unit
-from readout.format import moment
+from readout.format import moment, with_visible_spaces
 from readout.unit_result import REASONS, LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 
 _LEFT_OUT: Final[Mapping[LeftOut, str]] = {
@@ -72,6 +72,12 @@ class TimelineLine(NamedTuple):
     fate: str
     details: str
     trace_id: str | None = None
+
+
+def first_rejected(flag: UnitUnderFlag) -> str | None:
+    """Return the position of a unit's first rejected record, as `evidence dlq show` takes it."""
+    rejected = (record for record in flag.records if record.fate == "refused" and record.reason != "rerouted")
+    return next((record.place for record in rejected), None)
 
 
 def timeline(under_flag: UnitUnderFlag) -> Iterator[TimelineLine]:
@@ -138,7 +144,8 @@ def _details(record: RecordOfUnit) -> Iterator[str | None]:
 
     A phrase that does not apply is None.
     """
-    yield f"{record.variation}, not the variation of its window" if record.mismatched else record.variation
+    variation = record.variation and with_visible_spaces(record.variation)
+    yield f"{variation}, not the variation of its window" if record.mismatched else variation
     yield "a correction, at its original's time" if record.own_time else None
     if record.reason is not None and not record.own_time:
         yield record.flag_key if record.reason == "unknown_flag" else record.event

@@ -1,6 +1,7 @@
 """What the page of `evidence init`'s flag says first in each state of a release, and that it fits a phone."""
 
 import re
+from dataclasses import replace as replace_row
 from datetime import timedelta
 from html import unescape
 
@@ -13,6 +14,7 @@ from readout.format import format_value, metric_label
 from readout.result import SignalRow
 from readout.show import live_words, release_words, words
 from readout.show.terminal import render_readout
+from readout.show.web.overview import FlagRow, by_urgency, summarize
 from readout.show.web.page import page
 from readout.show.web.site import PageAge, with_age
 from tests.support.flag_services.splits import FLAGS
@@ -158,6 +160,31 @@ def test_the_rest_of_a_running_test_opens_on_request(browser, states):
     assert phone.locator("#segments tbody tr:visible").count() == len(result.segments_by_metric) == 6
     assert phone.locator("figure:visible").count() == phone.locator("figure").count() > 10
     phone.close()
+
+
+EDGES = """() => [...document.querySelectorAll(".interval")].filter((svg) => svg.checkVisibility()).flatMap((svg) => {
+  const width = svg.getBoundingClientRect().width;
+  return [...svg.querySelectorAll(".allowed, .range")].map((part) => part.getBBox())
+    .flatMap((box) => [box.x / width, (box.x + box.width) / width]);
+})"""
+
+
+def test_bars_and_their_margins_have_the_same_proportions_on_a_phone_and_a_desktop(browser, states):
+    edges = []
+    for width in (PHONE["width"], 1200):
+        screen = browser.new_page(viewport={"width": width, "height": 900})
+        screen.set_content(page(states["test"], home="./"))
+        edges.append(screen.evaluate(EDGES))
+        screen.close()
+    assert len(set(edges[0])) > 4
+    assert edges[0] == pytest.approx(edges[1], abs=0.005)
+
+
+def test_the_overview_lists_harm_first_and_gives_its_step(states):
+    rows = [replace_row(summarize(states[state]), flag_key=state) for state in ("test", "outage in the test")]
+    rows.append(FlagRow("not started", "ready", "Start", awaits_approval=True))
+    first, *_ = by_urgency(rows, [], 0)
+    assert (first.flag_key, first.step) == ("outage in the test", "Find the cause")
 
 
 def facts_of(result):

@@ -11,7 +11,7 @@ from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare, has_margin
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.answers import answer_objections, summarise_answers
-from readout.decide.proofs.proof import Proof, share_metric
+from readout.decide.proofs.proof import Proof, against_control, share_metric
 from readout.format import join_names, shortlist
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample
 from readout.statistics import single_mean_bounds
@@ -173,7 +173,9 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
         )
     ran_own_route_earlier = calls.own_route_share >= MIN_OWN_ROUTE_SHARE  # otherwise `_route_objections` reports it
     if ran_own_route_earlier and _falls_back_lately(assessment):
-        yield assessment.objection(Cause.FALLS_BACK, share=_share_or_zero(calls.latest_fallbacks), stops_rollout=True)
+        against = against_control(calls.rates.get("control_latest_fallback"), assessment.names.control)
+        fallback_share = _share_or_zero(calls.latest_fallbacks)
+        yield assessment.objection(Cause.FALLS_BACK, share=fallback_share, against=against, stops_rollout=True)
 
 
 def _reliability_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:

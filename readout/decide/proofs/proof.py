@@ -5,7 +5,9 @@ from dataclasses import dataclass
 
 from contracts.flags import Metric
 from contracts.metrics.margins import Margin
+from contracts.text.formatting import amount
 from readout.decide.objections import ReleaseObjection
+from readout.observed import MetricSample
 from readout.result import ProofName, ProofStatus
 
 
@@ -38,6 +40,13 @@ class Proof:
         distinct_sentences = [*dict.fromkeys(map(str, worst_first))]
         sentences = distinct_sentences[:2] or [self.summary]
         return " ".join([*sentences, self.remark]).strip()
+
+
+def against_control(sample: MetricSample | None, control: str) -> str:
+    """Return the end of a sentence that gives control's rate; empty if it has none."""
+    if sample is None or sample.summary is None:
+        return ""
+    return f"; {control} has {amount(sample.summary.value, 'proportion')}"
 
 
 def share_metric(name: str, margin: Margin | None = None) -> Metric:

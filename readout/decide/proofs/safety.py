@@ -27,7 +27,7 @@ from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.early_harm import find_early_harm
 from readout.decide.proofs.findings import find_excess_findings, summarise_findings
 from readout.decide.proofs.hidden_harm import find_hidden_harm
-from readout.decide.proofs.proof import Proof, share_metric
+from readout.decide.proofs.proof import Proof, against_control, share_metric
 from readout.decide.proofs.returns import find_lost_returns
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample, MetricStats, ObservedSignal, SamplePair
 from readout.statistics import ConfidenceLevel, ErrorBounds, quantile_bounds, single_mean_bounds
@@ -41,6 +41,7 @@ class _Threshold(NamedTuple):
     sample: MetricSample | None
     above: float | None
     below: float | None = None
+    control: MetricSample | None = None
 
 
 def prove_safety(assessment: CandidateAssessment) -> Proof:
@@ -162,6 +163,7 @@ def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseOb
             amount=amount(bounds.value, kind),
             side=side,
             threshold=amount(limit, kind),
+            against=against_control(threshold.control, assessment.names.control),
             stops_rollout=True,
         )
 
@@ -187,7 +189,9 @@ def _threshold(assessment: CandidateAssessment, rule: RollbackRule) -> _Threshol
     rates = assessment.stats.calls.rates
     match rule:
         case FallbackRule():
-            return _Threshold(share_metric(FALLBACK_RATE), rates.get("fallback"), rule.above)
+            return _Threshold(
+                share_metric(FALLBACK_RATE), rates.get("fallback"), rule.above, control=rates.get("control_fallback")
+            )
         case FailureRule():
             sample = rates.get("unanswered" if rule.cancelled else "failure")
             return _Threshold(share_metric(FAILURE_RATE), sample, rule.above)

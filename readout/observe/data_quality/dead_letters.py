@@ -50,7 +50,7 @@ _OPEN_LETTERS: Final = "CREATE VIEW open_letters AS FROM letters WHERE is_dead_l
 _GROUPS: Final = """
     SELECT
         reason, flag_key, variation, field, count(*), count(*) FILTER (time > $hour_ago), max(time) AS newest,
-        arg_max((generation, topic, partition, "offset"), time)
+        arg_max((generation, topic, partition, "offset"), time), min(time)
     FROM open_letters
     GROUP BY reason, flag_key, variation, field, topic
     ORDER BY newest DESC, reason, flag_key, variation, field
@@ -100,8 +100,8 @@ class DeadLetterCounter:
             connection.execute(_OPEN_LETTERS)
 
             groups = []
-            for *counts, newest, position in connection.execute(_GROUPS, {"hour_ago": now - HOUR}).fetchall():
-                counts += [to_datetime(newest), format_position(position)]
+            for *counts, newest, position, first in connection.execute(_GROUPS, {"hour_ago": now - HOUR}).fetchall():
+                counts += [to_datetime(newest), format_position(position), to_datetime(first)]
                 groups.append(DeadLetterCount(*counts))
 
             parameters = {"now": now, "minute": MINUTE, "since": now - max(_STEP_BY_SPAN)}

@@ -72,7 +72,6 @@ def read_calls(
     routes = _read_route_shares(cohort, cohort.weights)
 
     rates: dict[str, ReadValues] = {
-        "fallback": units_with_fallback,
         "reported_fallback": partial(_reported_fallbacks, read_fallbacks=units_with_fallback),
         "failure": failed_requests,
         "unanswered": _unanswered_requests,
@@ -81,6 +80,8 @@ def read_calls(
         name: MetricSampler(cohort, values, weights=cohort.weights.of_requesting_units).pair().candidate
         for name, values in rates.items()
     }
+    fallbacks = MetricSampler(cohort, units_with_fallback, weights=EQUAL_WEIGHTS.of_units).pair()  # as the checks count
+    rate_samples |= {"fallback": fallbacks.candidate, "control_fallback": fallbacks.control}
     unanswered = MetricSampler(cohort, _unanswered_requests)
     recent_unanswered = {
         scope: MetricSampler(units, _unanswered_requests).pair() for scope, units in concurrent.items()
@@ -88,6 +89,8 @@ def read_calls(
     recent_unusable = {scope: MetricSampler(units, _unusable_answers).pair() for scope, units in concurrent.items()}
 
     reported_fallbacks = partial(_reported_fallbacks, read_fallbacks=_fallback_requests)
+    latest_fallbacks = MetricSampler(latest, reported_fallbacks, weights=EQUAL_WEIGHTS.of_units).pair()
+    rate_samples["control_latest_fallback"] = latest_fallbacks.control
     is_running = partial(population.history.is_running, phase=population.phase, burst=cohort.burst)
     return RequestStats(
         unanswered=MetricStats(
@@ -98,7 +101,7 @@ def read_calls(
         control_route_share=routes.control.share,
         recent_own_route_share=_recent_own_route_share(next(iter(recent.values()))),
         latest_unanswered=MetricSampler(latest, _unanswered_requests, weights=EQUAL_WEIGHTS.of_units).pair(),
-        latest_fallbacks=MetricSampler(latest, reported_fallbacks, weights=EQUAL_WEIGHTS.of_units).pair().candidate,
+        latest_fallbacks=latest_fallbacks.candidate,
         is_running=ControlAndCandidate(*map(is_running, cohort.names)),
         burst=cohort.burst,
         quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),

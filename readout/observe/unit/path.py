@@ -14,6 +14,7 @@ from contracts.errors import UnknownUnit
 from contracts.flags import Contract
 from contracts.times import format_time
 from contracts.wire.partitioners import murmur2_partition
+from readout.format import with_visible_spaces
 from readout.observe.unit.explanations import NO_FLAG
 from readout.observe.unit.under_flag import Row, UnitRows, as_assigned_unit, as_other_units
 from readout.unit_result import PathOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
@@ -114,7 +115,7 @@ class UnitLookup(NamedTuple):
                 results.append(result)
 
         if not results:
-            raise UnknownUnit(explain_unknown_unit(self.lake, self.unit))
+            raise explain_unknown_unit(self.lake, self.unit)
         return PathOfUnit(unit_id=self.unit, flags=results)
 
     def _windows_of(self, flag_key: str | None) -> list[Row]:
@@ -190,26 +191,26 @@ def _records_by_flag(records: Sequence[Row], windows: Sequence[Row], known_flags
     return by_flag
 
 
-def explain_unknown_unit(lake: str | Path, unit: str) -> str:
+def explain_unknown_unit(lake: str | Path, unit: str) -> UnknownUnit:
     """Say why the lake has no record of a unit: the lake is empty, its partition is unread, or the ID is misspelt."""
     manifests = newest_manifests(open_storage(str(lake)))
     topics = [topic for manifest in manifests for topic in manifest.topics.values()]
-    no_record = f"the lake has no record of {unit}"
+    no_record = f"the lake has no record of {with_visible_spaces(unit)}"
     if not any(topic.next_offset > topic.first_offset for topic in topics):
-        return f"{no_record}, nor of any other unit yet; see: evidence status"
+        return UnknownUnit(f"{no_record}, nor of any other unit yet; see: evidence status")
     partition = int(murmur2_partition([unit], max(topic.partitions for topic in topics))[0])
     if partition not in {manifest.partition for manifest in manifests}:
-        return f"{no_record}: its partition, {partition}, has no checkpoint yet; see: evidence status"
+        return UnknownUnit(f"{no_record}: its partition, {partition}, has no checkpoint yet; see: evidence status")
 
     find_similar = partial(_rows, query=_SIMILAR_IDS, unit=unit)
     with read_with_retries(lake, find_similar, flag_views=False) as similar_ids:
         if similar_ids:
-            return f"{no_record}; similar IDs: {', '.join(row['unit_id'] for row in similar_ids)}"
+            return UnknownUnit(no_record, [row["unit_id"] for row in similar_ids])
     since = max((horizon.events_since for manifest in manifests for horizon in manifest.horizons.values()), default=0)
     if not since:  # retention has deleted nothing
-        return f"{no_record}; check the ID"
+        return UnknownUnit(f"{no_record}; check the ID")
     first_day = format_time(since)[:10]
-    return f"{no_record}; check the ID, unless it is from before {first_day}: older records were deleted"
+    return UnknownUnit(f"{no_record}; check the ID, unless it is from before {first_day}: older records were deleted")
 
 
 def _rows(connection: duckdb.DuckDBPyConnection, query: str, **parameters: str) -> list[Row]:

@@ -11,8 +11,8 @@ from readout.dead_letter_result import DeadLetterCount
 from readout.decide.explain import explanation
 from readout.decide.explain.rollbacks import leading_rollback
 from readout.decide.explain.undecided import far_worse
-from readout.result import BaseReadout
-from readout.show.headline import ongoing_harm
+from readout.result import STOP_STEPS, BaseReadout
+from readout.show.headline import OngoingHarm, ongoing_harm
 from readout.show.health_words import health_verdict
 from readout.show.incident_words import describe_rules
 from readout.show.web.site import render
@@ -79,6 +79,8 @@ class FlagRow:
     """Whether the headline reports harm that goes on."""
     awaits_approval: bool = False
     """Whether a step of the release plan waits for a person."""
+    step: str | None = None
+    """The next step in words, if the headline reports harm instead."""
 
     @property
     def has_unstopped_harm(self) -> bool:
@@ -121,7 +123,16 @@ def summarize(readout: BaseReadout) -> FlagRow:
         health_headline=verdict.headline if verdict else None,
         is_harmful=harm is not None,
         awaits_approval=bool(readout.release and readout.release.awaiting_approval),
+        step=_step_against(harm, readout) if harm else None,
     )
+
+
+def _step_against(harm: OngoingHarm, readout: BaseReadout) -> str | None:
+    """Return the step that stops ongoing harm. Any other step of the release must not read as advice on that harm."""
+    step = explanation.headline(readout)
+    if step == harm.title:
+        return None
+    return step if readout.next_step in STOP_STEPS else "Find the cause"
 
 
 def with_dead_letters(row: FlagRow, groups: Iterable[DeadLetterCount]) -> FlagRow:
@@ -151,10 +162,10 @@ def by_urgency(rows: Iterable[FlagRow], statuses: Iterable[IncidentStatus], now:
             if signal.is_open(now) or signal in status.unacknowledged
         ]
 
-    def rank(row: FlagRow) -> tuple[bool, bool, bool, int, str]:
-        """Return a sort key: unstopped harm first, then signals, then pending decisions, then by proposal and name."""
-        urgency = _URGENCY.index(row.proposal or row.status)
-        return not row.has_unstopped_harm, not row.signals, not row.needs_decision, urgency, row.flag_key
+    def rank(row: FlagRow) -> tuple[list[bool], int, str]:
+        """Return a sort key: incidents and other harm first, then pending decisions, then by proposal and name."""
+        alarms = (row.incidents, row.is_harmful, row.has_unstopped_harm, row.signals, row.needs_decision)
+        return [not alarm for alarm in alarms], _URGENCY.index(row.proposal or row.status), row.flag_key
 
     rows = (replace(row, signals=signals[row.flag_key], incidents=incidents[row.flag_key]) for row in rows)
     return sorted(rows, key=rank)

@@ -34,7 +34,7 @@ class _Fate(NamedTuple):
 
 
 def pipeline_page(status: PipelineOverview) -> str:
-    title, lead = _heading(status.health)
+    title, lead = _heading(status)
     letters = status.dead_letters
     return render(
         "pipeline.html",
@@ -48,9 +48,18 @@ def pipeline_page(status: PipelineOverview) -> str:
     )
 
 
-def _heading(health: PipelineHealth) -> tuple[str, str]:
-    if problem := health.problem:
+def _heading(status: PipelineOverview) -> tuple[str, str]:
+    """Return the title and the lead: a problem that leaves flags unguarded, else the export's, else the workers."""
+    if problem := status.health.problem:
         return problem.title, " ".join(problem.consequences)
+    title, lead = _describe_workers(status.health)
+    if troubled := [export for export in status.exports or () if export.problem]:
+        is_running = all(export.is_running for export in troubled)
+        return "The export needs attention" if is_running else "The export has stopped", f"{title}. {lead}"
+    return title, lead
+
+
+def _describe_workers(health: PipelineHealth) -> tuple[str, str]:
     if health.status == "finished":
         return "The lake is complete", "Its last worker has read all records, and closed all windows."
     if health.status == "unknown":

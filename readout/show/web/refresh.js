@@ -2,8 +2,7 @@
 let intervalMs = 1000 * document.currentScript.dataset.refresh;
 
 function isInUse() {
-  const hasInput = [...document.querySelectorAll("input")].some((input) => input.value);
-  return hasInput || !getSelection().isCollapsed || document.querySelector(":focus-visible");
+  return !getSelection().isCollapsed || document.querySelector(":focus-visible");
 }
 
 async function refresh() {
@@ -17,6 +16,9 @@ async function refresh() {
   const wasOpen = new Map(summaries.map((summary) => [summary.textContent, summary.parentElement.open]));
   for (const summary of main.querySelectorAll("summary")) {
     summary.parentElement.open = wasOpen.get(summary.textContent) ?? summary.parentElement.open;
+  }
+  for (const input of main.querySelectorAll("input")) {
+    input.value = document.getElementsByName(input.name)[0]?.value ?? "";
   }
   intervalMs = 1000 * page.querySelector("script[data-refresh]")?.dataset.refresh || intervalMs;
   document.title = page.title;
@@ -32,4 +34,6 @@ async function tick() {
   setTimeout(tick, intervalMs);
 }
 
+// The browser restores the focus when the reader comes back, which would pause the page.
+addEventListener("pagehide", () => document.activeElement?.blur());
 setTimeout(tick, intervalMs);

@@ -22,6 +22,8 @@ _AGE: Final = "<!-- age -->"
 
 _PIPELINE_PROBLEM: Final = re.compile(r'<aside id="pipeline-problem".*?</aside>', re.DOTALL)
 
+_TAKEN_PATHS: Final = frozenset({"healthz", ".", ".."})
+
 REFRESH_SCRIPT: Final = files(__package__).joinpath("refresh.js").read_text("utf-8")
 
 
@@ -67,6 +69,16 @@ def path_segment(name: str) -> str:
     return quote(name, safe="")
 
 
+def flag_link(flag_key: str) -> str:
+    """Return the link to a flag's page, relative to the overview."""
+    return f"?flag={flag_key}" if flag_key in _TAKEN_PATHS else path_segment(flag_key)
+
+
+def breakable(name: str) -> Markup:
+    """Return a name as HTML whose lines break between its words, as after `support_` in `support_answer`."""
+    return Markup("<wbr>").join(re.split(r"(?<=[_.])(?=[^\W_])", name))
+
+
 @cache
 def site_environment() -> Environment:
     """Return the Jinja environment of the site, with its style sheets and the filters that its templates use."""
@@ -77,4 +89,5 @@ def site_environment() -> Environment:
     environment.filters.update(
         amount=amount, count_of=count_of, segment=path_segment, ago=ago, shell=shlex.quote, thousands="{:,}".format
     )
+    environment.filters.update(flag_link=flag_link, breakable=breakable, visible=figures.with_visible_spaces)
     return environment

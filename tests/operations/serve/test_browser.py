@@ -130,3 +130,50 @@ def test_an_update_that_is_under_way_keeps_what_is_typed(phone, tmp_path: Path, 
         phone.wait_for_selector("text=Updates are paused", timeout=30_000)
         assert phone.input_value("input[name=unit]") == "ada"
         phone.goto("about:blank")
+
+
+@pytest.mark.nightly
+def test_open_lists_show_what_happens_later(phone, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.3)
+    lab = Lab()
+    lab.publish("exposures", exposure("a", 0))
+    lake = joined(tmp_path, lab)
+    with served(lake) as address:
+        phone.goto(f"{address}signals/")
+        assert "No incident" in phone.inner_text("main")
+        SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"kind": "severe_issue"}))
+        phone.wait_for_selector("text=1 incident needs attention", timeout=30_000)
+        phone.goto("about:blank")
+
+
+@pytest.mark.nightly
+def test_a_lookup_takes_the_exact_id_and_the_overview_updates_afterwards(phone, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.3)
+    play = Play(tmp_path)
+    play.expose(0, "ada", "control")
+    play.expose(0, "ada ", "candidate")
+    play.work()
+    with served(tmp_path) as address:
+        assert "as control" in get(f"{address}?unit=%20ada").text  # pasted with a stray space
+        assert 'href="./?unit=ada%20"' in get(f"{address}?unit=ADA").text
+        phone.goto(address)
+        phone.fill("input[name=unit]", "ada ")
+        phone.press("input[name=unit]", "Enter")
+        phone.wait_for_selector("h1:text('as candidate')")
+        phone.go_back()
+        SignalStore(play.storage).add(SIGNAL.model_copy(update={"kind": "severe_issue"}))
+        phone.wait_for_selector("a[href*='signals/']:text('Incident:')", timeout=30_000)
+        phone.goto("about:blank")
+
+
+@pytest.mark.nightly
+def test_an_incident_lists_affected_units_that_have_no_traces(tmp_path: Path) -> None:
+    lake = written(tmp_path, "fallbacks", has_traces=False)
+    [fired] = [signal for rule in replayed(lake)["rules"] for signal in rule["fired"]]
+    SignalStore(LocalStorage(lake)).add(signal := Signal.model_validate(fired))
+    with served(lake) as address:
+        until(lambda: "Affected units" in get(f"{address}signals/{signal.id}").text, 60, "the explanation")
+        page = get(f"{address}signals/{signal.id}").text
+    assert (page.count("?unit="), "<small>trace" in page) == (5, False)
+    shown = run({"EVIDENCE_LAKE": str(lake)}, "signals", signal.id)
+    assert "Affected units" in shown.stdout

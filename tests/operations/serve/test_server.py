@@ -49,7 +49,7 @@ class Readouts:
             self.may_finish.wait(60)
         if self.error:
             raise self.error
-        html = f'<!-- age -->computation {len(self.calls)}.<section id="right-now"></section>'
+        html = f'</head><!-- age -->computation {len(self.calls)}.<section id="right-now"></section>'
         row, duration_s = FlagRow(flag_key, "ready", "Go on"), self.durations.get(flag_key, 0)
         as_json = json.dumps([flag_key, experiment]).encode()
         return RenderedReadout(html, as_json, row, (), duration_s, awaits_units=self.awaits_units)
@@ -247,15 +247,46 @@ def test_a_page_outlives_an_aborted_refresh(lake: Path, readouts: Readouts, monk
         assert "computation 1." in get(address + "answers").text
 
 
-def test_only_an_outdated_page_reloads_itself(lake: Path, monkeypatch) -> None:
-    def reload_header(page: str) -> str | None:
-        with urlopen(page, timeout=30) as response:  # noqa: S310 - our own server
-            return response.headers["Refresh"]
-
+@pytest.mark.parametrize("path", ["", "answers", "signals/", "pipeline/", "dead-letters/", "dead-letters/answers"])
+def test_each_page_updates_itself_and_shows_its_age(lake: Path, path: str) -> None:
     with served(lake) as address:
-        assert reload_header(address + "signals/") is None
-        monkeypatch.setattr("operations.serve.routes._OUTDATED_S", 0)
-        assert reload_header(address + "signals/") == "5"
+        page = computed(address + path).text
+    assert ("<script data-refresh" in page, "Updated " in page) == (True, True)
+
+
+@pytest.mark.parametrize("path", ["/pipeline", "/signals", "/dead-letters", "/docs", ""])
+def test_a_section_gets_its_slash_and_keeps_the_query(lake: Path, path: str) -> None:
+    with served(lake, "/evidence") as address, urlopen(f"{address[:-1]}{path}?a=b%20c", timeout=30) as response:  # noqa: S310
+        assert response.url == f"{address[:-1]}{path}/?a=b%20c"
+
+
+@pytest.mark.parametrize(("flag_key", "link"), [("healthz", "?flag=healthz"), ("signals", "signals")])
+def test_a_flag_may_have_the_name_of_a_page(lake: Path, flag_key: str, link: str) -> None:
+    ContractStore(LocalStorage(lake)).save(load_contract(FLAG.replace("answers", flag_key), "other.yaml"))
+    with served(lake) as address:
+        assert f'href="./{link}"' in get(address).text
+        assert "computation" in computed(address + link).text
+
+
+def test_an_unmounted_lake_keeps_its_last_results_with_a_warning(lake: Path, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.FRESH_S", 0)
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.05)
+    away = lake.with_name(f"{lake.name} away")
+    with served(lake) as address:
+        computed(address + "answers")
+        lake.rename(away)
+        lake.mkdir()
+        for path in ("", "answers"):
+            until(lambda path=path: "check that it is mounted" in get(address + path).text, 30, "the warning")
+        assert [get(address + path).status for path in ("answers", "api/readouts/answers")] == [200, 200]
+        away.replace(lake)
+        until(lambda: "mounted" not in get(address + "answers").text, 30, "the recovery")
+
+
+def test_a_lake_that_no_worker_has_created_yet_is_not_unmounted(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 0)
+    with served(tmp_path) as address:
+        assert not any("no longer there" in get(address).text for _ in range(20))
 
 
 def test_new_data_refreshes_a_readout_without_a_viewer(tmp_path: Path, readouts: Readouts, monkeypatch) -> None:
@@ -372,6 +403,15 @@ def test_the_page_of_the_pipeline_shows_each_export_and_its_problem(tmp_path: Pa
         ("/<b>silent", False, True),
         ("/once", False, False),
     ]
-    assert "The export needs attention" in page
+    assert "The export has stopped</h1>" in page
     assert "The export to /&lt;b&gt;silent has been silent" in page
     assert "start it again" in page
+
+
+def test_an_export_that_was_stopped_heads_the_page_of_the_pipeline(tmp_path: Path) -> None:
+    storage, now = lab_on_disk(tmp_path).storage, Clock().now()
+    record_export(storage, TablesExport("/tables", "parquet", now, now, every=5 * MINUTE, has_stopped=True))
+    with served(tmp_path) as address:
+        until(lambda: json.loads(get(address + "api/pipeline").text)["exports"])
+        header = get(address + "pipeline/").text.split("</header>")[0]
+    assert ("The export has stopped</h1>" in header, "start it again" in header) == (True, True)

@@ -281,7 +281,7 @@ def test_deleted_facts_and_records_are_not_reported_as_missing(tmp_path: Path) -
 
 def test_a_lake_without_records_says_so(tmp_path: Path) -> None:
     open_lake(LocalStorage(tmp_path), lambda: "lake")
-    assert explain_unknown_unit(tmp_path, "u") == (
+    assert str(explain_unknown_unit(tmp_path, "u")) == (
         "the lake has no record of u, nor of any other unit yet; see: evidence status"
     )
 

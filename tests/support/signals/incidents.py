@@ -23,14 +23,15 @@ TOPICS: Final = {"exposure": "exposures", "outcome": "outcomes", "guardrail": "g
 CONTRACT: Final[Contract] = load_contract(EXAMPLE, "support_answer_model_route.yaml")
 
 
-def written(root: Path, harm: HarmName | None = None) -> Path:
+def written(root: Path, harm: HarmName | None = None, *, has_traces: bool = True) -> Path:
     """Write a lake whose last windows are still open, and return its directory."""
     live = LiveTraffic(random.Random(1), [CONTRACT], PlantedHarm(harm, HARM) if harm else None)  # noqa: S311  # made-up traffic
     storage, lab = LocalStorage(root), Lab(contracts=(CONTRACT,))
     open_lake(storage, lambda: "lake")
     for number in range(int(RATE * 3_600)):
         for message in live.messages_at(BEGIN + int(number / RATE * 1_000_000)):
-            lab.publish(TOPICS[message.kind], message.value)
+            value = message.value if has_traces else message.value.replace(b'"traceId"', b'"ignored"')
+            lab.publish(TOPICS[message.kind], value)
     writer = lab.writer(storage)
     for topic in lab.logs:
         lab.read(writer, topic, most=len(lab.logs[topic]) + 1, at_end=True)
