@@ -335,7 +335,7 @@ class Cause(Enum):
     MORE_FINDINGS = CauseWording(
         "findings",
         "{counts}.",
-        "Fix the candidate. To accept that rate, add a metric with a margin for the guardrail, which then judges it.",
+        "Fix the candidate. To accept that rate, add a guardrail metric with a margin for these findings.",
     )
     RULE_FIRED = CauseWording("rollback_rule", "A rollback rule has fired for {candidate}.")
     TELEMETRY = CauseWording("rollback_rule", "Telemetry is missing: see evidence signals.")

@@ -90,3 +90,20 @@ def test_a_metric_alone_judges_the_guardrail_that_it_reads(tmp_path):
     play.edit(metrics=metrics, guardrailMetrics=["cost", "unsafe"])
     play.traffic(5, 5.01, 4)
     assert play.read().proposal == "expand"
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+@pytest.mark.parametrize(
+    ("fields", "deciding", "has_findings"),
+    [({}, [], True), ({"where": {"severity": "warning"}, "margin": 0.2}, ["unsafe"], False)],
+    ids=["only reported", "reads only warnings"],
+)
+def test_a_metric_that_judges_no_findings_excuses_none(tmp_path, has_flag, fields, deciding, has_findings):
+    play = checked(tmp_path, 0, 0.1, has_flag=has_flag)
+    unsafe = {"guardrail": "unsafe_answer", "kind": "mean", "aggregate": "count", "window": "1h", "goal": "decrease"}
+    play.edit(metrics=play.fields["metrics"] | {"unsafe": unsafe | fields}, guardrailMetrics=["cost", *deciding])
+    play.traffic(5, 5.01, 4)
+    result = play.read()
+    assert (result.proposal, "findings of unsafe answer: " in said(result)) == ("pause", True)
+    [row] = [row for row in result.metrics if row.name == "unsafe"]
+    assert row.value == pytest.approx(0.1 * has_findings, abs=0.03)

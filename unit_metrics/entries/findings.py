@@ -26,9 +26,15 @@ class FindingBits:
 
     @classmethod
     def of(cls, history: ExperimentHistory) -> Self:
-        """Cover the reported guardrails that no metric reads. A metric alone judges its guardrail."""
-        measured = {(metric.reads, metric.event) for metric in history.contract.plain_metrics}
-        return cls(sorted(name for kind, name in history.survey.events.keys() - measured if kind == "guardrail"))
+        """Cover the reported guardrails, except those whose severe findings a primary or guardrail metric judges."""
+        judged = {
+            (part.reads, part.event)
+            for metric in history.contract.all_metrics
+            if metric.role != "other"
+            for part in metric.parts
+            if all(condition.matches("severe") for condition in part.where if condition.field == "severity")
+        }
+        return cls(sorted(name for kind, name in history.survey.events.keys() - judged if kind == "guardrail"))
 
     def bit(self, guardrail: str, *, is_confirmed: bool) -> int:
         pair = min(self.guardrails.index(guardrail), _LAST_PAIR)
