@@ -6,13 +6,19 @@ from typing import Any, Final
 _LIMITS: Final = {"NotifyNtfy": 4_096, "NotifyTwilio": 1_600, "NotifyWorkflows": 20_000}
 """The services whose limit is not the `body_maxlen` of their plugin in Apprise. Teams allows 28 KB for a whole card."""
 
+_SMS_PART: Final = 160
+_LONG_SMS: Final = 1_000
+"""Apprise states the size of one part of an SMS. Gateways send a longer text in several parts."""
+
 _TITLE_MARKUP: Final = 16  # what Apprise adds when it puts the title into the body
 _ELLIPSIS: Final = "…"
 
 
 def body_limit(plugin: Any, title: str) -> int:  # noqa: ANN401 - Apprise is an extra
     """Return the size that a service leaves for a body with this title."""
-    limit: int = _LIMITS.get(type(plugin).__name__, plugin.body_maxlen)
+    limit: int = _LIMITS.get(
+        type(plugin).__name__, _LONG_SMS if plugin.body_maxlen == _SMS_PART else plugin.body_maxlen
+    )
     counts_title = plugin.title_maxlen <= 0 or plugin.overflow_amalgamate_title
     return limit - _size(title) - _TITLE_MARKUP if counts_title else limit
 

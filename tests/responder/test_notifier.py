@@ -63,6 +63,7 @@ SERVICES = {
     "pushover": (f"pover://{'u' * 30}@{'t' * 30}", lambda sent: sent["message"], 1_024),
     "ntfy": ("ntfy://127.0.0.1/alerts", lambda sent: sent["message"], 4_096),
     "twilio": (f"twilio://AC{'a' * 32}:{'b' * 32}@15551230000/15551230001", lambda sent: sent["Body"], 1_600),
+    "vonage": ("vonage://key:secret@15551230000/15551230001", lambda sent: sent["text"], 1_000),
     "opsgenie": ("opsgenie://key/@ada", lambda sent: sent["description"], 15_000),
 }
 
