@@ -183,7 +183,7 @@ def test_the_doctor_finds_nothing_in_the_ids_of_feedback(copies: Sequence[dict[s
         for user in range(40):
             time = BEGIN + 60 * user * SECOND
             fields = {"unitId": f"u{user}", "eventId": f"e{user}", "timestamp": format_time(time)}
-            bodies = [("exposure", json.loads(exposure("", 0)))]
+            bodies = [("exposure", json.loads(exposure("", 0)) | {"userRequestId": "r1"})]
             bodies += [("outcome", json.loads(outcome("", 0, **ids))) for ids in outcomes]
             sent += [Sent(kind, f"u{user}", body | fields, time, f"u{user}".encode()) for kind, body in bodies]
         return [finding.id for finding in examined(topics_of(sent, 1), [contract()], now=BEGIN + HOUR).findings]

@@ -300,6 +300,8 @@ AnyMetric = Annotated[
 class GuardrailRule(_Block):
     """Roll back when a guardrail reports a finding."""
 
+    model_config = ConfigDict(json_schema_extra={"anyOf": [{"required": ["guardrails"]}, {"required": ["severity"]}]})
+
     guardrails: Annotated[tuple[Name, ...], Field(min_length=1)] | None = Field(
         None, description="Names of guardrail events, such as `unsafe_answer`. Required without `severity`."
     )
