@@ -50,9 +50,6 @@ EXPECTED_SHARE: Final = 0.75
 A rarer value is optional, like a rating.
 """
 
-NEARLY_ALL_SHARE: Final = 0.9
-"""If this share of the candidate's units has a value that is rare in control, control may have lost values."""
-
 MAX_EXPOSURE_GAP: Final = 0.05
 """How far the variations may differ in their share of units that have an exposure.
 

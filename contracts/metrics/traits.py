@@ -17,6 +17,9 @@ PRICE_FIX: Final = (
 
 TOKENS_FIX: Final = "in a stream, request the usage with include_usage in stream_options"
 
+NEARLY_ALL_SHARE: Final = 0.9
+"""If this share of the candidate's units has a value that is rare in control, control may have lost values."""
+
 
 def custom_conditions(metric: Metric) -> list[Condition]:
     """Return the conditions on a service's own fields: not on a table, nor on a guardrail event's standard fields."""

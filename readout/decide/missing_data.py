@@ -22,6 +22,7 @@ from contracts.flags import Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.traits import (
+    NEARLY_ALL_SHARE,
     declares_missing,
     is_declared_free,
     is_expected_per_request,
@@ -36,7 +37,6 @@ from readout.thresholds import (
     EXPECTED_SHARE,
     MAX_EXPOSURE_GAP,
     MIN_UNITS_FOR_ABSENCE,
-    NEARLY_ALL_SHARE,
     WORST_CASE_DEVIATIONS,
 )
 

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
-from contracts.metrics.traits import is_expense
+from contracts.metrics.traits import NEARLY_ALL_SHARE, is_expense
 from readout.observed import MetricSample, SamplePair
-from readout.thresholds import EXPECTED_SHARE, NEARLY_ALL_SHARE
+from readout.thresholds import EXPECTED_SHARE
 
 
 def is_optional(metric: Metric | RatioMetric, rates: ControlAndCandidate[float]) -> bool:

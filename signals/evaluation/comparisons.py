@@ -163,10 +163,14 @@ class ComparisonEvaluator:
     def _with_originals(
         self, detector: ControlComparisonDetector[Any], observations: EventArrays, manifests: Sequence[Manifest]
     ) -> EventArrays:
-        """Add the originals of corrections. The lowest version in days of outcomes is that of originals."""
+        """Add the originals of corrections. The lowest version in days of outcomes is that of originals.
+
+        Versions that are times, or a counter of all events, do not tell a correction from an original.
+        """
         if observations.version.any():
-            lowest = int(observations.version[~observations.is_exposure].min())
-            if lowest < RANK_OF_TIMES:
+            versions = observations.version[~observations.is_exposure]
+            lowest = int(versions.min())
+            if lowest < RANK_OF_TIMES and (lowest == 0 or (versions == lowest).sum() > 1):
                 self._lookups.find_originals(detector, observations, manifests, above=lowest)
         return self._lookups.complete(detector, observations)
 

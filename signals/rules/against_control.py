@@ -4,12 +4,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import ClassVar, Self, TypeVar
 
+import numpy as np
 import pyarrow as pa
 
 from contracts.durations import Duration, Instant
 from contracts.flag_files.changes import is_shared_change
 from contracts.flag_files.fields import ComparisonRule, SegmentRule
 from contracts.flags import Contract, Metric, RatioMetric
+from contracts.metrics.traits import NEARLY_ALL_SHARE, is_unknown_without_field
 from signals.rules.detector import Detector, wait_of
 from signals.rules.queries import by_variation_sql
 from signals.signal import Signal
@@ -77,7 +79,12 @@ class ControlComparisonDetector(Detector[_Rule]):
         """Return the selected entries of control and one candidate, with their values as of the time `at`."""
         exposures = entries.exposures
         is_candidate = exposures.variation[rows] != self.variation_number(self.contract.control)
-        return ComparisonSample(exposures.time[rows], exposures.unit[rows], is_candidate, entries.values(rows, at))
+        values = entries.values(rows, at)
+        if isinstance(self.metric, Metric) and is_unknown_without_field(self.metric):
+            has_events = values.stop > values.start
+            if has_events[is_candidate].sum() >= NEARLY_ALL_SHARE * is_candidate.sum():
+                values.total[~has_events] = np.nan  # control's lost or late bills must not roll the candidate back
+        return ComparisonSample(exposures.time[rows], exposures.unit[rows], is_candidate, values)
 
     def loss(self, numbers: Mapping[str, float]) -> float:
         """Return how much worse the candidate's value is than control's."""

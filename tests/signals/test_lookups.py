@@ -5,7 +5,7 @@ import pytest
 from contracts.records import TopicOffsets
 from contracts.times import to_microseconds
 from signals.backtest import read_history
-from signals.evaluation import windows
+from signals.evaluation import unit_lookups, windows
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.windows import WindowEvaluator
 from signals.explanation import explain_signal
@@ -107,3 +107,44 @@ def test_corrections_of_old_outcomes_fire_no_rule_even_if_their_users_have_retur
     play.expose(20 + 50 * MINUTE, "last", "control")
 
     assert bool(fired(play, 20 + 50 * MINUTE)) == fires
+
+
+def test_a_counter_of_all_events_as_their_version_starts_no_search(tmp_path, monkeypatch):
+    searches = []
+    monkeypatch.setattr(unit_lookups.UnitLookups, "find_originals", lambda *given, **_: searches.append(given))
+    play = Play(tmp_path, metrics={"solved": SOLVED}, guardrailMetrics=[], rollbackWhen={"rule": RULES["comparison"]})
+    for number, (day, unit, variation) in enumerate(play.units(0, HOUR, 100), 1):
+        play.expose(day, unit, variation)
+        play.send(
+            "outcomes", day, unit, variation, event="done", solved=True, eventId="e", **{"evidence.version": number}
+        )
+    assert (fired(play, HOUR), searches) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("control", "candidate", "fires"),
+    [
+        pytest.param((0.4, 2), (1, 2), False, id="control's bills are lost"),
+        pytest.param((0.4, 2), (1, 4), True, id="dearer, and control's bills are lost"),
+        pytest.param((0.2, 2), (0.6, 2), True, id="three times as many refunds"),
+    ],
+)
+def test_a_rule_on_a_summed_expense_takes_zeros_for_real_unless_nearly_all_units_pay(
+    tmp_path, control, candidate, fires
+):
+    spend = {
+        "event": "billed",
+        "field": "spend",
+        "kind": "mean",
+        "aggregate": "sum",
+        "window": "24h",
+        "goal": "decrease",
+    }
+    rules = {"dear": {"metric": "spend", "worseBy": "20%"}}
+    play = Play(tmp_path, metrics={"solved": SOLVED, "spend": spend}, guardrailMetrics=[], rollbackWhen=rules)
+    for day, unit, variation in play.units(0, 6 * HOUR, 1_200):
+        share, amount = control if variation == "control" else candidate
+        play.call(day, unit, variation)
+        if play.rng.random() < share:
+            play.send("outcomes", day, unit, variation, event="billed", spend=amount + play.rng.random() / 10)
+    assert bool(fired(play, 6 * HOUR)) == fires
