@@ -11,7 +11,7 @@ from operations.table_export.destination.cache_file import CacheFile
 from operations.table_export.destination.folder import TableDestination
 from operations.table_export.hours.backlog import Backlog
 from operations.table_export.hours.hour_plan import Damage, HourPlan
-from operations.table_export.hours.hour_writer import HourWriter, key_of
+from operations.table_export.hours.hour_writer import HourWriter, hour_of, key_of
 from operations.table_export.hours.tables import HOURLY_TABLES, HourlyTable
 from operations.table_export.index.lake_index import IndexState, LakeIndex, StartTimer
 from operations.table_export.lake_state import LakeState, read_erasure
@@ -69,8 +69,11 @@ class DailyExport:
         self._is_sweep_due = False
         self._backlog = Backlog()
         self._round: _Round | None = None
-        self._frozen: Mapping[HourlyTable, Collection[str]] = {}
-        """Files from before the first sweep. They wait for it, since they may reflect links that only a sweep finds."""
+        self._frozen: Mapping[HourlyTable, Mapping[str, str | None]] = {}
+        """Files from before the first sweep, with the digests that its first step has planned for them.
+
+        They may reflect links that only a sweep finds, so they wait for it, unless their inputs change meanwhile.
+        """
 
         self.problems: dict[str, str] = {}
         """Why some rows could not be updated, by the file of the lake."""
@@ -135,7 +138,7 @@ class DailyExport:
         was_ever_swept = self._index.state.swept_at is not None
         plan = HourPlan(snapshot, shards, state.erasure, was_ever_swept=was_ever_swept)
         self.problems = {damage.name: self._describe(damage, state.erasure) for damage in plan.damage}
-        self._frozen = {} if was_ever_swept else self._frozen or existing
+        self._frozen = {} if was_ever_swept else self._still_frozen(plan, existing)
         HourWriter(self._lake, self._destination, plan, existing, self._frozen).write(
             self._backlog, start_timer, progress
         )
@@ -151,6 +154,16 @@ class DailyExport:
             return False
         self.reflected, self._round = self._round.state, None
         return True
+
+    def _still_frozen(
+        self, plan: HourPlan, existing: Mapping[HourlyTable, Collection[str]]
+    ) -> dict[HourlyTable, dict[str, str | None]]:
+        frozen = {}
+        for table, keys in existing.items():
+            planned = {key_of(hour): digest for hour, digest in plan.digests(table, {*map(hour_of, keys)}).items()}
+            before = self._frozen.get(table, {key: planned.get(key) for key in keys})
+            frozen[table] = {key: digest for key, digest in before.items() if planned.get(key) == digest}
+        return frozen
 
     def _describe(self, damage: Damage, erasure: str) -> str:
         problem = f"some rows are not updated: {damage.error}"

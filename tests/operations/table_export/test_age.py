@@ -240,6 +240,23 @@ def test_without_its_cache_an_export_writes_new_events_first_and_undoes_no_corre
     assert restarted.export.daily.reflected
 
 
+def test_recent_hours_follow_new_events_and_a_forget_while_the_first_sweep_runs(exported):
+    play = exported.play
+    play.call(play.now - 0.1, "bob_88", "candidate")
+    play.work()
+    exported.run()
+    shutil.rmtree(exported.folder / CACHE_FOLDER)
+    restarted = exported.anew()
+    assert restarted.round() == []
+
+    order(play, play.now, 3)
+    play.work(close=False)
+    forget(play, "bob_88")
+    restarted.round()
+    assert orders(exported) == [("order 1", 1), ("order 2", 1), ("order 3", 1)]
+    assert exported.ask("SELECT DISTINCT unit_id FROM requests", "requests") == [("ada_77",)]
+
+
 def test_a_large_backfill_is_compared_in_several_steps(exported, monkeypatch):
     monkeypatch.setattr(shards, "RECORDS_PER_COMPARISON", 1)
     for day in range(1, 11, 2):
