@@ -107,7 +107,7 @@ class TableExport:
 
     def update_comparisons(self, lane: ComparisonLane, share: float = 1) -> bool:
         """Continue a lane's round of comparisons for a share of `PUBLISH_AFTER`. Return whether it is complete."""
-        return self.comparisons.update(lane, self._timer(share))
+        return self.comparisons.update(lane, partial(self._timer, share))
 
     def tidy(self) -> None:
         """Delete the files that readers no longer need, and the local copies of files that have left the lake."""

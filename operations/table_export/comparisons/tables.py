@@ -79,7 +79,7 @@ class ComparisonsExport:
         self._inputs = ReadoutInputsReader(self._lake)
         self._lock = threading.Lock()
 
-    def update(self, lane: ComparisonLane, has_time: Callable[[Duration], bool]) -> bool:
+    def update(self, lane: ComparisonLane, start_timer: Callable[[], Callable[[Duration], bool]]) -> bool:
         """Compute the lane's due experiments, the longest due first, and publish them. Return whether none is left.
 
         It stops before a comparison for whose cost there is no time, so that the others are published first.
@@ -99,6 +99,7 @@ class ComparisonsExport:
         )
         due = [key for key in untried if _is_due(key, survey, lane.speed, costs[key])]
 
+        has_time = start_timer()  # only now, since a survey of many flags in a bucket may take longer than a step
         computed: dict[str, tuple[ExportedExperiment, ComparisonFiles]] = {}
         with scratch_directory() as scratch:
             for key in due:

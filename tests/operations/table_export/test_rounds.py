@@ -14,6 +14,7 @@ from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
 from contracts.flags import load_contract
 from contracts.wire.markers import VERSION_MARKER
 from operations.readouts.freshness import MAX_QUICK_COST
+from operations.table_export.comparisons import tables as comparison_tables
 from operations.table_export.comparisons.comparison_files import ComparisonTask
 from operations.table_export.comparisons.tables import ComparisonLane
 from operations.table_export.destination.delta_table import DeltaFiles
@@ -25,6 +26,7 @@ from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractStore
 from sinks.exports import read_exports, record_results_export
 from sinks.relay_losses import RelayLosses, write_relay_losses
+from sinks.snapshot import list_snapshot
 from sinks.storage import LocalStorage
 from sinks.worker_reports import write_report
 from tests.support.exported_tables import Exported, expire, forget
@@ -388,8 +390,24 @@ def test_the_comparison_that_is_due_longest_comes_first(exported):
         call_other_flag(play, play.now, "eve", "control")
         play.work(close=False)
         lane.tried.clear()  # as after a restart
-        exported.export.comparisons.update(lane, lambda _: False)
+        exported.export.comparisons.update(lane, lambda: lambda _: False)
     assert compared == ["second", "first", "second", "first"]
+
+
+@pytest.mark.nightly
+def test_a_slow_look_at_all_flags_leaves_a_step_its_time_for_comparisons(exported, monkeypatch):
+    play = exported.play
+    add_other_flag(play)
+    call_other_flag(play, 2.2, "eve", "control")
+    play.call(2.2, "dan", "control")
+    play.work(close=False)
+
+    def list_slowly(*arguments):
+        exported.clock.ahead += PUBLISH_AFTER
+        return list_snapshot(*arguments)
+
+    monkeypatch.setattr(comparison_tables, "list_snapshot", list_slowly)
+    assert exported.export.update_comparisons(ComparisonLane("quick", lambda task: task()))
 
 
 @pytest.mark.nightly
