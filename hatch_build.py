@@ -43,9 +43,6 @@ FURTHER_PAGES: Final = (
 )
 """The pages of the manual that are outside of `docs`."""
 
-RELEASED_MODULES: Final = ("contracts.events", "sinks.views")
-"""Users' programs import these names. Their folders get no `__init__.py`, so a user's package of the same name wins."""
-
 _TAKES_MODULE_NAME: Final = ("__import__", "files", "find_spec", "getLogger", "import_module", "PackageLoader")
 _PACKAGE: Final = f"(?:{'|'.join(PACKAGES)})"
 _CODE_IN_TEXT: Final = re.compile(
@@ -82,11 +79,6 @@ def write_wheel_files(repository: Path, target: Path) -> None:
     for file in files:
         path = target / PARENT / file
         path.write_bytes(prefix_imports(path.read_bytes(), str(file), modules))
-
-    for module in RELEASED_MODULES:
-        path = target.joinpath(*module.split(".")).with_suffix(".py")
-        path.parent.mkdir(exist_ok=True)
-        path.write_text(f'"""A released name of `{PARENT}.{module}`."""\n\nfrom {PARENT}.{module} import *\n')
 
 
 def prefix_imports(source: bytes, filename: str, modules: Collection[str]) -> bytes:

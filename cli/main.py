@@ -10,7 +10,6 @@ from typing import Annotated, Any, Final, NamedTuple
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from cli import deprecated
 from cli.console import enable_encoding_fallback, exit_on_error, print_result
 from cli.placeholders import set_placeholders
 from cli.startup import collect_rarely, import_command, keep_heap_small
@@ -88,15 +87,12 @@ def main() -> None:
 
 def load_command(name: str) -> Any:  # noqa: ANN401 - typer has no public name for its type
     """Import a command and return it as typer runs it."""
-    if name in deprecated.COMMANDS:
-        return typer.main.get_command(deprecated.placeholder_command(name))
     app = getattr(import_command(COMMANDS[name].module), COMMANDS[name].name)
     if not isinstance(app, typer.Typer):
         function = app
         app = typer.Typer(add_completion=False)
         app.command(name)(function)
     loaded = typer.main.get_command(app)
-    deprecated.add_options(name, loaded)
     set_placeholders(loaded)
     return loaded
 
@@ -113,7 +109,6 @@ def _evidence(
     _: Annotated[bool, typer.Option("--version", help="Print the version.", callback=_print_version)] = False,
 ) -> None:
     """A streaming pipeline from Kafka to Parquet, for A/B tests and canary releases of AI features."""  # noqa: D401 - help
-    deprecated.drop_settings()
 
 
 class _LazyCommandGroup(TyperGroup):
@@ -136,7 +131,7 @@ class _LazyCommandGroup(TyperGroup):
         # ID.
         for words in (2, 1):
             name = " ".join(args[:words])
-            if name in COMMANDS or name in deprecated.COMMANDS:
+            if name in COMMANDS:
                 return name, load_command(name), args[words:]
         return super().resolve_command(ctx, args)  # raises the usual error
 

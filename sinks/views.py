@@ -1,4 +1,4 @@
-"""Keeps `sinks.views.connect`, which released programs import. Our own code imports `unit_metrics.views`."""
+"""The documented name of `connect`. Our own code imports `unit_metrics.views`."""
 
 from operations.live_facts import connect
 

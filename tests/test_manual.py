@@ -158,32 +158,17 @@ def test_served_pages_link_to_the_clients_and_benchmarks_but_not_to_source_files
 
 
 def test_the_navigation_of_the_site_has_every_page() -> None:
-    """The page runbook.md only forwards the links of old alerts."""
     navigation = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]["nav"]
     listed = {ROOT / path for path in re.findall(r"[\w/-]+\.md", str(navigation))}
-    assert {*manual_pages().values()} - listed == {ROOT / "docs" / "runbook.md"}
+    assert {*manual_pages().values()} <= listed
 
 
-def test_the_links_of_all_releases_work_on_github_and_in_served_pages() -> None:
+def test_the_links_of_the_last_release_work_on_github_and_in_served_pages() -> None:
     links = released("links.txt")
-    assert len(links) > 50
+    assert len(links) > 40
     for link in links:
         page, _, anchor = link.partition("#")
         served = manual_page(page.removesuffix(".md"))
         if anchor:
             assert anchor in anchors(ROOT / "docs" / page), link
             assert f'id="{anchor}"' in served, link
-
-
-def test_released_anchors_of_moved_sections_lead_to_those_sections() -> None:
-    for link in released("moved_sections.txt"):
-        name, _, anchor = link.partition("#")
-        readme = ROOT / name
-        [target] = re.findall(rf'<a id="{anchor}"></a>\[.+?\]\((.+?)\)', readme.read_text())
-
-        page, _, section = target.partition("#")
-        if section:
-            assert section == anchor, link
-            assert section in anchors(readme.parent / page), link
-        else:  # the section has become a page
-            assert (readme.parent / page).is_file(), link

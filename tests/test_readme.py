@@ -193,8 +193,7 @@ def test_links_work(page: str) -> None:
 
 
 def test_the_index_names_every_page() -> None:
-    """The page runbook.md only forwards the links of old alerts."""
-    assert {page.name for page in (ROOT / "docs").glob("*.md")} - {"README.md", "runbook.md"} <= {
+    assert {page.name for page in (ROOT / "docs").glob("*.md")} - {"README.md"} <= {
         *re.findall(r"\]\(([^)#]+)", docs("README"))
     }
 

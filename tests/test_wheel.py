@@ -79,7 +79,7 @@ def test_the_build_refuses_a_module_name_that_it_cannot_prefix(line):
 
 @pytest.mark.parametrize(("module", "name"), [("contracts.events", "Exposure"), ("sinks.views", "connect")])
 def test_the_documented_module_names_also_work_in_a_checkout(module, name):
-    assert f"`evidence_pipeline.{module}`" in (ROOT / "docs/deploying.md").read_text()
+    assert f"`evidence_pipeline.{module}." in (ROOT / "docs/upgrading.md").read_text()
     assert getattr(import_module(f"evidence_pipeline.{module}"), name) is getattr(import_module(module), name)
 
 
@@ -109,7 +109,7 @@ def python(evidence, tmp_path):
 
 
 @pytest.mark.slow
-def test_the_wheel_installs_one_package_and_two_released_modules(evidence, checkout):
+def test_the_wheel_installs_one_package(evidence, checkout):
     [record] = evidence.parents[1].glob("lib/*/site-packages/evidence_pipeline-*.dist-info/RECORD")
     files = {line.split(",")[0] for line in record.read_text().splitlines() if ".dist-info/" not in line}
 
@@ -119,8 +119,7 @@ def test_the_wheel_installs_one_package_and_two_released_modules(evidence, check
 
     nested = {f"evidence_pipeline/{file}" for folder in (*PACKAGES, "docs") for file in files_in(folder)}
     pages = {f"evidence_pipeline/{file.relative_to(checkout)}" for file in manual_pages().values()}
-    outside = {"../../../bin/evidence", "contracts/events.py", "sinks/views.py"}
-    assert files == files_in("evidence_pipeline") | nested | pages | outside
+    assert files == files_in("evidence_pipeline") | nested | pages | {"../../../bin/evidence"}
 
 
 @pytest.mark.slow
@@ -138,13 +137,12 @@ print(sys.modules.keys() & {PACKAGES})
 
 @pytest.mark.nightly
 @pytest.mark.slow
-def test_the_released_modules_have_the_classes_of_the_api(python, lake):
+def test_the_documented_modules_have_the_classes_of_the_api(python, lake):
     script = f"""
-import contracts.events, evidence_pipeline.contracts.events
+import evidence_pipeline.contracts.events
 from contextlib import closing
-from sinks.views import connect
-assert contracts.events.Exposure is evidence_pipeline.contracts.events.Exposure
-assert contracts.events.json_schema("exposure")["title"] == "Exposure"
+from evidence_pipeline.sinks.views import connect
+assert evidence_pipeline.contracts.events.json_schema("exposure")["title"] == "Exposure"
 try:
     connect("no-lake")
 except evidence_pipeline.EvidenceError:

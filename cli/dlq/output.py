@@ -119,8 +119,6 @@ def groups_json(groups: Sequence[LetterGroup]) -> list[dict[str, Any]]:
             "last": format_time(group.last),
             "newest": group.example,
             "message": group.message,
-            "count": group.letters,  # `count` and `latest` are the field names of an earlier version
-            "latest": group.example,
         }
         for group in groups
     ]

@@ -179,9 +179,6 @@ class Run:
                 self._call.add_error(error, self.promised)
             self._call.report_fallback(Route(model_route, prompt_version, retrieval_profile))
 
-    def output_began(self) -> None:
-        """Do nothing: a run that fails is recorded whether or not output began. Earlier versions needed the call."""
-
     @never_raises
     def outcome(
         self,

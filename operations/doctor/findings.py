@@ -175,8 +175,6 @@ class DoctorReport:
                 **finding.explanation._asdict(),
                 "seen": finding.seen,
                 "details": [detail._asdict() for detail in finding.details],
-                "what": finding.seen,  # `what` and `remedy` are the field names of an earlier version
-                "remedy": finding.explanation.fix,
             }
             for finding in self.findings
         ]

@@ -117,7 +117,7 @@ def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
 def with_steps(
     outline: BaseReadout, next_step: NextStep | None, by_candidate: Mapping[str, NextStep | None]
 ) -> BaseReadout:
-    """Set the next step of the flag and of each candidate, with the coarser `proposal` that older programs read."""
+    """Set the next step of the flag and of each candidate, with the coarser `proposal` for scripts."""
     return msgspec.structs.replace(
         outline,
         next_step=next_step,

@@ -61,12 +61,6 @@ def test_each_alert_has_a_runbook_with_its_meaning_and_commands() -> None:
         assert re.search(r"^\d\. .*`(evidence|curl|df|du) ", steps, re.MULTILINE), alert
 
 
-def test_runbook_links_of_earlier_releases_still_work() -> None:
-    page = docs("operating")
-    released = RULES.keys() - {"EvidenceTablesBehind"}  # its runbook has always been on the page of alerts
-    assert [alert for alert in released if f'<a id="{alert.lower()}"></a>[{alert}](alerts.md#' not in page] == []
-
-
 def test_alerts_use_existing_metrics() -> None:
     used = {name for rule in RULES.values() for name in re.findall(r"\bevidence_\w+", rule["expr"])}
     assert used <= METRICS.keys() | RELAY_METRICS.keys() | RESPONDER_METRICS.keys() | EXPORT_METRICS.keys()

@@ -15,7 +15,6 @@ import pytest
 
 import evidence_client
 import evidence_pipeline
-from cli import deprecated
 from cli.console import ExitCode
 from cli.main import COMMANDS, load_command
 from contracts.events import json_schema
@@ -34,18 +33,16 @@ from sinks.formats.tables import TABLES
 from sinks.views import connect
 from tests.support import ROOT
 from tests.support.commands import run
-from tests.support.released_interface import assert_fields_kept, assert_kept
+from tests.support.released_interface import LIST, assert_fields_kept, assert_kept, is_documented
 from tests.support.signals.incidents import BEGIN, CONTRACT, MINUTE, written
 
 KINDS = ("exposure", "outcome", "guardrail")
 
 
 def test_commands_and_options_stay() -> None:
-    found = {f"command {name}": {"--json"} for name, each in deprecated.COMMANDS.items() if each.json}
+    found = {}
     for name in COMMANDS:
         found |= {f"command {path}": {*parameters(command)} for path, command in leaves(name, load_command(name))}
-    for name, options in deprecated.OPTIONS.items():
-        found[f"command {name}"] -= {option for option, each in options.items() if each.is_refused}
     assert_kept(found)
 
 
@@ -67,12 +64,18 @@ def parameters(command: Any) -> Iterator[str]:
         yield from (f"{name}={value}" for value in get_args(each.type_descriptor.annotation) if isinstance(value, str))
 
 
+def test_the_list_has_only_what_the_manual_documents() -> None:
+    names = [line.strip() for line in LIST.read_text().splitlines()]
+    assert [name for name in names if not is_documented(name)] == []
+    assert not is_documented(".rules[].no_such_field")
+
+
 def test_exit_codes_stay() -> None:
     assert_kept({"exit-codes": [f"{code.value} {code.name}" for code in ExitCode]})
 
 
 def test_settings_stay() -> None:
-    assert_kept({"settings": {row.name for row in describe_settings()} | deprecated.SETTINGS.keys()})
+    assert_kept({"settings": {row.name for row in describe_settings()}})
 
 
 def test_metrics_stay() -> None:

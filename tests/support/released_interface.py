@@ -1,4 +1,4 @@
-"""Compares what programs can use today with `interface.txt`, which lists what released versions had.
+"""Compares what programs can use today with `interface.txt`, which lists what the manual of the last release documents.
 
 The list has a line for each thing, such as `command dlq ls`, and below it a line for each member, such as an option. A
 `*` marks what a program must give. Members may be added and requirements dropped, but not the other way round.
@@ -6,17 +6,20 @@ The list has a line for each thing, such as `command dlq ls`, and below it a lin
 """
 
 import os
+import re
 from collections.abc import Iterable, Mapping
+from functools import cache
 from typing import Any, Final
 
+from readout.show.web.manual import manual_pages
 from tests.support import ROOT
 
 LIST: Final = ROOT / "tests" / "public_interface" / "interface.txt"
 REMEDY: Final = (
-    "Programs that were written for a released version need it. Keep it, or accept it in cli/deprecated.py if it is a "
-    "setting, a command or an option. If it must go, remove its line from tests/public_interface/interface.txt, "
-    "and say in docs/upgrading.md what replaces it."
+    "Programs that were written for a released version need it. If users gain by its removal, "
+    "delete its line from tests/public_interface/interface.txt, and say in docs/upgrading.md what replaces it."
 )
+_COLUMN: Final = re.compile(r"\w+ (?:[A-Z]{3,}|(?:bool|date|double|float|string|binary|u?int|timestamp|map<|list<)).*")
 BY_DATA: Final = frozenset(
     {
         "by_variation",
@@ -57,13 +60,27 @@ def assert_fields_kept(command: str, documents: Iterable[Any]) -> None:
     _compare(f"json {command}", now | unseen)
 
 
+def is_documented(name: str) -> bool:
+    """Return whether the manual has the last word of a name, such as `letters` of `.decisions[].letters`."""
+    words = re.findall(r"[\w-]+", name.split(" ", maxsplit=1)[0] if _COLUMN.fullmatch(name) else name)
+    return not words or words[-1].lower().removesuffix("_support_answer_model_route") in _words_of_manual()
+
+
+@cache
+def _words_of_manual() -> set[str]:
+    pages = (path for path in manual_pages().values() if path.name != "CHANGELOG.md")
+    text = " ".join(path.read_text() for path in pages).lower()
+    return {*re.findall(r"[\w-]+", text), *re.findall(r"\w+", text)}
+
+
 def _compare(thing: str, now: set[str]) -> None:
     before = _released().get(thing, set())
     if "RELEASE" in os.environ:
-        _release(thing, now | before)
+        if is_documented(thing):
+            _release(thing, {*filter(is_documented, now)} | before)
         return
     gone = {name for name in before if not {name, _optional(name), f"{name}*"} & now}
-    demanded = {name for name in now - before if before and name != _optional(name)}
+    demanded = {name for name in now - before if before and name != _optional(name) and is_documented(name)}
     if thing.startswith(("client ", "api ", "flag-file")):  # a new method or optional block may have required parts
         additions = now - before
         demanded = {name for name in demanded if name.rpartition(".")[0] not in additions}

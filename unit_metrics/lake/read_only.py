@@ -53,7 +53,7 @@ def check_read_only(connection: duckdb.DuckDBPyConnection, sql: str, lake: str) 
     if parsed["error"]:
         raise EvidenceError(
             "a query must be one SELECT, EXPLAIN or COPY … TO, and a PIVOT must list its values: ON column IN (…); "
-            "for other statements, open the lake in Python with sinks.views.connect"
+            "for other statements, open the lake in Python with evidence_pipeline.sinks.views.connect"
         )
     for node in _nodes(parsed):
         if node.get("type") == "COPY_QUERY_NODE":
