@@ -18,6 +18,7 @@ from operations.serve.cache import CachedResult
 from operations.serve.content import RenderedReadout, SiteCatalog, render_readout
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
+from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 from sinks.storage.shared_reads import SharedReads
 
@@ -92,6 +93,8 @@ class CachedReadout(CachedResult[RenderedReadout]):
 
     def _render_if_changed(self) -> RenderedReadout:
         """Return the cached readout if nothing that it reads has changed. Otherwise compute and time it."""
+        if self.value is None:
+            read_lake_id(self._storage)  # an unmounted lake would look like one without this flag
         now = Clock().now()
         fingerprint = read_fingerprint(self._lake, self.flag_key, now)
         current = replace(self.inputs or ReadoutInputs(now), at=now, fingerprint=fingerprint)

@@ -128,7 +128,7 @@ class SiteRoutes:
         slash, unless a flag has that name.
         """
         flag_key = _flag_of(request) or ""
-        if flag_key in _SECTIONS and not self._site.has_flag(flag_key):
+        if request.match_info.get("flag") in _SECTIONS and not self._site.has_flag(flag_key):
             return await self._add_slash(request)
         if (root := self._link_to_root(request)) != "./":  # the page's links are relative to the root
             flag_key = flag_key.strip("/")

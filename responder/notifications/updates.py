@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 from contracts.releases.steps import Step
 from readout.show.release_words import describe_record
+from readout.show.web import site
 from signals.signal import Signal
 
 ReportedStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed", "over"]
@@ -50,7 +51,7 @@ Update = RollbackUpdate | ReleaseUpdate | StepChange
 
 
 def flag_link(pages_url: str, flag_key: str) -> str:
-    return f"{pages_url.rstrip('/')}/{quote(flag_key, safe='')}"
+    return f"{pages_url.rstrip('/')}/{site.flag_link(flag_key)}"
 
 
 def incident_link(pages_url: str, incident_id: str) -> str:

@@ -4,6 +4,7 @@ import re
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from readout.decide.readout import readout
 from readout.format import format_value
@@ -187,3 +188,14 @@ def test_commands_become_links_where_pages_are_served():
     link = '<a href="./dead-letters/a%2Fb">the dead letters</a>'
     assert with_links(text, "a/b", "./") == f"&lt;b&gt;Refused: see {link}, or {ack}"
     assert with_links(text, "a/b", None) == f"&lt;b&gt;Refused: see <code>evidence dlq ls</code>, or {ack}"
+
+
+@pytest.mark.parametrize(
+    ("flag_key", "link"), [("route", "./route?experiment=first"), ("healthz", "./?flag=healthz&amp;experiment=first")]
+)
+def test_the_link_to_an_earlier_experiment_keeps_its_flag(tmp_path, flag_key, link):
+    play = Play(tmp_path)
+    play.traffic(0, 1, 20)
+    play.edit(key="second", states=[("ab", 2)])
+    play.traffic(2, 3, 20)
+    assert f'href="{link}"' in page(structs.replace(play.read(), flag_key=flag_key), home="./")

@@ -6,7 +6,7 @@ from datetime import datetime
 from functools import cache
 from importlib.resources import files
 from typing import Final, NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
@@ -69,9 +69,12 @@ def path_segment(name: str) -> str:
     return quote(name, safe="")
 
 
-def flag_link(flag_key: str) -> str:
-    """Return the link to a flag's page, relative to the overview."""
-    return f"?flag={flag_key}" if flag_key in _TAKEN_PATHS else path_segment(flag_key)
+def flag_link(flag_key: str, experiment: str | None = None) -> str:
+    """Return the link to a flag's page, or that of one of its experiments, relative to the overview."""
+    path, query = ("", {"flag": flag_key}) if flag_key in _TAKEN_PATHS else (path_segment(flag_key), {})
+    if experiment:
+        query["experiment"] = experiment
+    return f"{path}?{urlencode(query)}" if query else path
 
 
 def breakable(name: str) -> Markup:

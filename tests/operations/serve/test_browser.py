@@ -21,6 +21,11 @@ from tests.support.web_server import computed, get, login, served
 pytestmark = pytest.mark.slow
 
 WIDTH = 390
+COUNT_LINES = """(cell) => {
+  const text = new Range();
+  text.selectNodeContents(cell);
+  return text.getClientRects().length;
+}"""
 
 
 @pytest.fixture
@@ -160,6 +165,7 @@ def test_a_lookup_takes_the_exact_id_and_the_overview_updates_afterwards(phone, 
         phone.fill("input[name=unit]", "ada ")
         phone.press("input[name=unit]", "Enter")
         phone.wait_for_selector("h1:text('as candidate')")
+        assert phone.evaluate(COUNT_LINES, phone.query_selector("th:text('Solved')")) == 1
         phone.go_back()
         SignalStore(play.storage).add(SIGNAL.model_copy(update={"kind": "severe_issue"}))
         phone.wait_for_selector("a[href*='signals/']:text('Incident:')", timeout=30_000)

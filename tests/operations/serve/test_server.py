@@ -17,6 +17,8 @@ from operations.serve.server import require_login
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from readout.show.web.overview import FlagRow
+from readout.show.web.site import flag_link
+from responder.notifications import updates
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
@@ -26,7 +28,7 @@ from sinks.worker_reports import write_report
 from tests.support.dead_letters.lakes import lab_on_disk
 from tests.support.pipeline.lab import Lab, exposure
 from tests.support.pipeline.reports import worker_report
-from tests.support.readout.lakes import FLAG
+from tests.support.readout.lakes import FLAG, joined
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
 from tests.support.web_server import computed, get, login, served
@@ -266,6 +268,9 @@ def test_a_flag_may_have_the_name_of_a_page(lake: Path, flag_key: str, link: str
     with served(lake) as address:
         assert f'href="./{link}"' in get(address).text
         assert "computation" in computed(address + link).text
+        assert computed(address + flag_link(flag_key, "x")).status == 404
+        assert "computation" in computed(address + flag_link(flag_key, f"{flag_key}_test")).text
+        assert "computation" in computed(updates.flag_link(address, flag_key)).text
 
 
 def test_an_unmounted_lake_keeps_its_last_results_with_a_warning(lake: Path, monkeypatch) -> None:
@@ -279,6 +284,8 @@ def test_an_unmounted_lake_keeps_its_last_results_with_a_warning(lake: Path, mon
         for path in ("", "answers"):
             until(lambda path=path: "check that it is mounted" in get(address + path).text, 30, "the warning")
         assert [get(address + path).status for path in ("answers", "api/readouts/answers")] == [200, 200]
+        never_computed = computed(address + "answers?experiment=answers_test")
+        assert (never_computed.status, "no lake here" in never_computed.text) == (503, True)
         away.replace(lake)
         until(lambda: "mounted" not in get(address + "answers").text, 30, "the recovery")
 
@@ -406,6 +413,16 @@ def test_the_page_of_the_pipeline_shows_each_export_and_its_problem(tmp_path: Pa
     assert "The export has stopped</h1>" in page
     assert "The export to /&lt;b&gt;silent has been silent" in page
     assert "start it again" in page
+
+
+@pytest.mark.parametrize("path", ["pipeline/", "dead-letters/"])
+def test_dead_letters_show_their_first_time_and_a_stray_space(tmp_path: Path, path: str) -> None:
+    lab = Lab()
+    lab.publish("exposures", exposure("a", 0), exposure("b", 0).replace(b"control", b"control "))
+    with served(joined(tmp_path, lab)) as address:
+        until(lambda: "unknown_variation" in get(address + path).text, 30, "the count")
+        page = get(address + path).text
+    assert ("variation &#39;control &#39;" in page, 'data-name="first' in page) == (True, True)
 
 
 def test_an_export_that_was_stopped_heads_the_page_of_the_pipeline(tmp_path: Path) -> None:
