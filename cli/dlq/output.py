@@ -16,6 +16,7 @@ from contracts.text.one_line import safe_bytes, safe_text, shorten
 from contracts.times import format_time
 from contracts.wire.positions import Position, format_position
 from operations.dead_letters.corrections import OldValues
+from readout.format import with_visible_spaces
 from sinks.replay_ledger import LedgerEntry
 from sinks.waivers import Waiver
 
@@ -94,7 +95,8 @@ def groups_table(groups: Sequence[LetterGroup], now: Instant) -> Table:
     table.add_column(justify="right", no_wrap=True)
     table.add_column(overflow="fold")
     for group in groups:
-        names = (f"{group.reason:<{_REASON_WIDTH}}", group.flag or "no flag named", group.variation or "")
+        sent_names = map(with_visible_spaces, (group.flag or "no flag named", group.variation or ""))
+        names = (f"{group.reason:<{_REASON_WIDTH}}", *sent_names)
         field = f"\nfield {safe_text(shorten(group.field, 40))}" if group.field else ""
         details = (
             f"newest {safe_text(group.example)} {duration(now - group.last, short=True)} ago, "
@@ -137,8 +139,8 @@ def letter_table(letter: DeadLetter) -> Table:
         ("record", letter.origin),
         ("reason", letter.reason if problem_rows else f"{letter.reason}: {letter.message}"),
         *problem_rows,
-        ("flag", letter.flag or "-"),
-        ("variation", letter.variation or "-"),
+        ("flag", with_visible_spaces(letter.flag or "-")),
+        ("variation", with_visible_spaces(letter.variation or "-")),
         ("published", history["published_at"] or _UNKNOWN),
         ("rejected", _UNKNOWN if letter.is_from_lake else rejection),
         ("replays", _UNKNOWN if letter.is_from_lake else str(letter.replay_count)),

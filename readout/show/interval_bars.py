@@ -44,6 +44,11 @@ class MarginScale:
         is_cut_right = positions[-1] > 1
         return IntervalBar(low, middle, high, goes_on=(is_cut_left, is_cut_right))
 
+    def has_margin(self, row: EffectRow) -> bool:
+        """Return whether a row's margin allows any loss. One in percent of a control's value of 0 does not."""
+        margin = self._margins[row.name, row.variation]
+        return margin.amount > 0 and not (margin.is_relative and row.control_value == 0)
+
     def _in_margins(self, row: EffectRow) -> Sequence[float]:
         """Return the worst case, the estimate and the best case of an effect, as multiples of the metric's margin.
 

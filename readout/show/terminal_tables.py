@@ -160,7 +160,7 @@ def _draw_interval(row: MarginRow, scale: MarginScale, bar_width: int) -> Iterat
         return round(position * (bar_width - 1))
 
     reference_lines = {bar_width // 2: "│"}
-    if row.allowed.amount:
+    if scale.has_margin(row):
         reference_lines[column_of(scale.margin)] = "╎"
     characters = [reference_lines.get(column, " ") for column in range(bar_width)]
 

@@ -199,3 +199,15 @@ def test_the_link_to_an_earlier_experiment_keeps_its_flag(tmp_path, flag_key, li
     play.edit(key="second", states=[("ab", 2)])
     play.traffic(2, 3, 20)
     assert f'href="{link}"' in page(structs.replace(play.read(), flag_key=flag_key), home="./")
+
+
+@pytest.mark.parametrize(("margin", "has_band"), [("10%", False), (None, False), (0.01, True)])
+def test_a_margin_in_percent_of_nothing_has_no_band(tmp_path, margin, has_band):
+    named = {"margin": margin} if margin else {}
+    bad = metric("bad", "proportion", "last", "decrease", **named)
+    play = Play(tmp_path, metrics={"solved": SOLVED, "bad": bad}, guardrailMetrics=["bad"])
+    for number, (day, unit, variation) in enumerate(play.units(0, 6, 300)):
+        play.call(day, unit, variation, bad=variation == "candidate" and number % 5 == 0)
+    play.expose(7, "later", "control")
+    solved_bar, bad_bar = re.findall(r'<svg class="interval.*?</td>', page(play.read()), re.DOTALL)
+    assert ('"allowed"' in solved_bar, '"allowed"' in bad_bar) == (True, has_band)

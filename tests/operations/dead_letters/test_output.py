@@ -129,6 +129,11 @@ def test_letters_are_counted_by_topic_reason_flag_and_variation() -> None:
     assert output.groups_json([first])[0]["newest"] == "outcomes/0/1"
 
 
+def test_a_stray_space_in_a_variation_is_visible() -> None:
+    groups = output.count_letters([made(0, flag="route", variation="control ")], LATER)
+    assert printed(output.groups_table(groups, LATER))[0].endswith("route  'control '")
+
+
 def test_the_list_of_letters_fits_a_narrow_terminal() -> None:
     group = output.LetterGroup("outcomes", "unknown_variation", "support_answer_model_route", "candidate")
     group.letters, group.recent, group.position = 98_271, 12_004, (1, "outcomes", 11, 346810)
