@@ -84,7 +84,7 @@ def allow_metrics(
         if is_corrected and not _may_ignore_versions(releases.get(fact["checkpoint"], "")):
             continue
 
-        for allow in _allow_exact_names, _allow_order, _allow_steps, _allow_shares:
+        for allow in _allow_exact_names, _allow_order, _allow_pairing, _allow_steps, _allow_shares:
             allow(legacy, events, stored_values, contract)
         if are_equal_metrics(stored_values, legacy["metrics"]):
             fact["metrics"] = legacy["metrics"]
@@ -109,6 +109,15 @@ def _joined_events(
 def _as_event(row: TableRow) -> AuditedEvent:
     columns = {field.name: row[field.name] for field in fields(AuditedEvent) if field.name in row}
     return AuditedEvent(**columns, value=b"")
+
+
+def _allow_pairing(fact: TableRow, events: RowList, stored_values: Mapping[str, float], contract: Contract) -> None:
+    """Change expected metrics to the stored values, if 0.14.0 computed those. It ignored an outcome's request ID."""
+    exposures, outcomes = _joined_events(fact, events, _as_event)
+    if any(outcome.user_request_id for outcome in outcomes):
+        by_time = fact_metrics(exposures, [replace(outcome, user_request_id=None) for outcome in outcomes], contract)
+        if are_equal_metrics(stored_values, by_time):
+            fact["metrics"] = by_time
 
 
 def _allow_order(fact: TableRow, events: RowList, stored_values: Mapping[str, float], contract: Contract) -> None:

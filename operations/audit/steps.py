@@ -99,14 +99,30 @@ def _duration(call: AuditedEvent) -> Duration:
 
 
 def _nearest_attempt(call: AuditedEvent, attempts: Sequence[AuditedEvent]) -> AuditedEvent | None:
-    """Return the attempt that began closest to the start of a call. A client's outcome has only its named attempt."""
+    """Return the attempt that began closest to the start of a call, in the request that the call names, if any.
+
+    A client's outcome has only the attempt that its ID names.
+    """
     if (call.event_id or "").endswith(".call"):
         return None
     start = call.event_time - _duration(call)
-    later = bisect_right(attempts, start, key=lambda attempt: attempt.event_time)
-    neighbours = attempts[max(later - 1, 0) : later + 1]
+    if call.user_request_id:
+        if named := [event for event in attempts if event.user_request_id == call.user_request_id]:
+            earlier = [event for event in named if event.event_time <= call.event_time + ALLOWED_EARLINESS]
+            return _closest(earlier or named, start)
+        attempts = [event for event in attempts if not event.user_request_id]
+    neighbours = _neighbours(attempts, start)
     possible = [event for event in neighbours if -ALLOWED_EARLINESS <= call.event_time - event.event_time <= HOUR]
-    return min(possible, key=lambda attempt: abs(attempt.event_time - start), default=None)
+    return _closest(possible, start)
+
+
+def _neighbours(attempts: Sequence[AuditedEvent], time: int) -> Sequence[AuditedEvent]:
+    later = bisect_right(attempts, time, key=lambda attempt: attempt.event_time)
+    return attempts[max(later - 1, 0) : later + 1]
+
+
+def _closest(attempts: Sequence[AuditedEvent], time: int) -> AuditedEvent | None:
+    return min(_neighbours(attempts, time), key=lambda attempt: abs(attempt.event_time - time), default=None)
 
 
 def _group_into_requests(

@@ -33,7 +33,7 @@ from unit_metrics.kernel.aggregating import Numbers, aggregate_groups
 from unit_metrics.kernel.event_readings import read_field
 from unit_metrics.kernel.steps import Steps
 
-OUTCOME_COLUMNS: Final = ["event", "event_id", "event_time", "checksum", "values", "attributes"]
+OUTCOME_COLUMNS: Final = ["event", "event_id", "user_request_id", "event_time", "checksum", "values", "attributes"]
 """The outcome columns that are needed to compute metrics."""
 
 

@@ -218,3 +218,19 @@ def test_an_exposure_without_a_route_is_a_flag_evaluation_if_other_exposures_hav
         is_unanswered=has("failed"),
     )
     assert found.tolist() == [is_evaluation] + [False] * len(others)
+
+
+def bill(second, request, cost):
+    return event("outcome", "llm_call", second, user_request_id=request, values=[[("estimatedCost", cost)]])
+
+
+@pytest.mark.parametrize("delay", [60, 3 * 3600])
+def test_an_outcome_belongs_to_the_request_that_it_names(delay):
+    attempts = [attempt(second, user_request_id=f"r{second}") for second in range(3)]
+    bills = [bill(delay + second, f"r{second}", 10**second) for second in range(3)]
+    assert requests_of(*attempts, *bills, bill(3, "another", 1000)).cost.tolist() == [1, 10, 100]
+
+
+def test_the_time_decides_if_only_one_of_the_two_names_a_request():
+    assert requests_of(attempt(0), bill(1, "r", 2)).cost.tolist() == [2]
+    assert requests_of(attempt(0, user_request_id="r"), bill(1, None, 2)).cost.tolist() == [2]

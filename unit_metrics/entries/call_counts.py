@@ -28,7 +28,7 @@ from unit_metrics.kernel.steps import Steps
 from unit_metrics.lake.metrics import MAX_COUNT
 
 OUTCOME_COLUMNS: Final = {
-    "call_id": pa.int64(),
+    **dict.fromkeys(["call_id", "request_key"], pa.int64()),
     **dict.fromkeys(["is_from_client", "is_cached", "is_hedged"], pa.bool_()),
     **dict.fromkeys(["preference", "faults"], pa.int8()),
     **dict.fromkeys(["latency", "cost"], pa.float64()),

@@ -34,7 +34,17 @@ from unit_metrics.lake.templates import render
 UNMATCHED: Final = NEVER
 """The `arrival` of a correction whose original is uncertain."""
 
-_EVENT_COLUMNS: Final = ("unit_id", "variation", "event_time", "event_id", "copy", "checksum", "values", *NAME_COLUMNS)
+_EVENT_COLUMNS: Final = (
+    "unit_id",
+    "variation",
+    "event_time",
+    "event_id",
+    "copy",
+    "checksum",
+    "values",
+    "user_request_id",
+    *NAME_COLUMNS,
+)
 _CONDITION_COLUMNS: Final = ("attributes", *GUARDRAIL_CONDITION_FIELDS)
 _RECOUNT_COLUMNS: Final = {
     "event_id": pa.string(),

@@ -60,6 +60,11 @@ def find_hashes(wanted: Integers, hashes: Integers) -> Integers:
     return rows
 
 
+def number_hashes(hashes: Integers) -> Integers:
+    """Return a number from 0 for each hash, in order of first appearance. Equal hashes get equal numbers."""
+    return np.asarray(pa.array(hashes).dictionary_encode().indices, np.int64)
+
+
 def is_set(column: pa.ChunkedArray | pa.Array) -> Booleans:
     """Return a column of booleans, with false for null."""
     array = as_array(column)

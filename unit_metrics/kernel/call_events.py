@@ -28,7 +28,6 @@ from unit_metrics.kernel.call_outcomes import (
 )
 from unit_metrics.kernel.calls import (
     ATTEMPT_COLUMNS,
-    NO_KEY,
     Attempts,
     CallMark,
     Codes,
@@ -72,6 +71,7 @@ class CallEvents(Attempts, CallOutcomes):
         named = NamedEvents(events)
         columns = read_outcome_columns(named, outcome_preferences(contract, call_event or contract.call_event))
         is_exposure = named.kinds.where("exposure".__eq__)
+        columns["request_key"] = np.where(is_exposure, read_request_keys(events), columns["request_key"])
         checksum = read_checksums(events)
         if events["event_id"].null_count:  # copies of such an event have the same time and content
             content = hash_rows(rows.time, checksum.astype(np.int64), is_exposure.astype(np.int64))
@@ -84,7 +84,6 @@ class CallEvents(Attempts, CallOutcomes):
             **vars(rows),
             **columns,
             arrival=_arrival_times(events, rows.time),
-            request_key=np.where(is_exposure, read_request_keys(events), NO_KEY),
             marks=_read_marks(contract, events),
             checksum=checksum,
             is_exposure=is_exposure,
@@ -153,10 +152,10 @@ class CallEvents(Attempts, CallOutcomes):
 
     def _first_step_time(self, since: Instant) -> Instant:
         """Return when the first request began that is known by its ID to have an attempt at or after `since`."""
-        continued = self.request_key[self.is_part_of_request & (self.time >= since)]
+        continued = self.request_key[self.is_exposure & self.is_part_of_request & (self.time >= since)]
         if not len(continued):
             return since
-        earlier = np.flatnonzero(self.has_request_id & (self.time < since))
+        earlier = np.flatnonzero(self.is_exposure & self.has_request_id & (self.time < since))
         is_continued = is_set(pc.is_in(self.request_key[earlier], pa.array(continued)))
         return int(self.time[earlier[is_continued]].min(initial=since))
 

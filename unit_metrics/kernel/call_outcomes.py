@@ -21,9 +21,9 @@ from contracts.metrics.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_F
 from contracts.wire.spellings import call_field
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, number_lookup
 from unit_metrics.kernel.arrays import NEVER, Floats, find_hashes, hash_rows, hash_texts, is_set, unit_time_keys
-from unit_metrics.kernel.calls import Attempts, Codes
+from unit_metrics.kernel.calls import NO_KEY, PART_BITS, Attempts, Codes, named_requests
 from unit_metrics.kernel.event_readings import NamedEvents
-from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT, EventRows
+from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT, EventRows
 
 ANSWER_FAULTS: Final = {fault: 1 << position for position, fault in enumerate(FAULT_FIELDS)}
 """The boolean fields that make an answer unusable, each with its bit in a column `faults`."""
@@ -33,7 +33,7 @@ REPORTS_FAULTS: Final = 1 << len(FAULT_FIELDS)
 MAX_DURATION: Final = HOUR
 """No attempt is taken to last longer."""
 
-TIMED_COLUMNS: Final = frozenset({"event", "event_id", "values"})
+TIMED_COLUMNS: Final = frozenset({"event", "event_id", "user_request_id", "values"})
 """The columns of outcomes that `TimedOutcomes` are made from, besides their time, unit and variation."""
 
 _CLIENT_SUFFIX: Final = ".call"
@@ -61,6 +61,8 @@ class TimedOutcomes(EventRows):
     call_id: Integers
     is_from_client: Booleans
     """Whether the ID has the clients' suffix, so that the outcome belongs to no attempt with another ID."""
+    request_key: Integers
+    """The request that the outcome names, or `NO_KEY`."""
     latency: Floats
     """In milliseconds; NaN if unknown."""
 
@@ -70,17 +72,54 @@ class TimedOutcomes(EventRows):
         names = DictionaryColumn.encode(outcomes["event"])
         call_id, is_from_client = hash_call_ids(outcomes["event_id"], names, np.ones(len(rows), bool))
         latency = number_lookup(outcomes["values"], LATENCY_FIELD).fill_null(np.nan).to_numpy()
-        return TimedOutcomes(rows.time, rows.unit, rows.variation, call_id, is_from_client, latency)
+        request_key = named_requests(hash_texts(outcomes["user_request_id"]))
+        return TimedOutcomes(rows.time, rows.unit, rows.variation, call_id, is_from_client, request_key, latency)
 
     def find_attempts(self, attempts: Attempts) -> Integers:
-        """Return the row of each outcome's attempt, by its ID or else by time; -1 if it has none."""
+        """Return the row of each outcome's attempt among those of one flag; -1 if it has none.
+
+        The first of these that applies decides:
+
+        1. The attempt that the outcome's ID names.
+        2. The nearest attempt of the request that it names, however old. Only this rule needs no variation.
+        3. The nearest attempt of the preceding hour, unless the two name different requests.
+        """
         if not len(self) or not len(attempts):
             return np.full(len(self), -1)
 
         own_keys, attempt_keys = (hash_rows(_owners(events), events.call_id) for events in (self, attempts))
         rows = np.where(self.call_id != 0, find_hashes(own_keys, attempt_keys), -1)
-        if (is_unnamed := (rows < 0) & ~self.is_from_client).any():
-            rows[is_unnamed] = _find_nearest(self.at(is_unnamed), attempts)
+        is_left = (rows < 0) & ~self.is_from_client
+        if not is_left.any():
+            return rows
+
+        names_request = self.request_key != NO_KEY
+        has_variation = np.not_equal(self.variation, ANY_VARIATION)
+        if (is_sought := is_left & names_request).any():
+            rows[is_sought] = self.at(is_sought).find_in_requests(attempts)
+
+        is_left &= (rows < 0) & has_variation
+        for is_sought, is_eligible in (
+            (is_left & ~names_request, np.ones(len(attempts), bool)),
+            (is_left & names_request, ~attempts.has_request_id),
+        ):
+            if is_sought.any() and is_eligible.any():
+                outcomes, eligible = self.at(is_sought), attempts.at(is_eligible)
+                nearest = _find_nearest(outcomes, _owners(outcomes), eligible, _owners(eligible), is_timely=True)
+                rows[is_sought] = np.where(nearest >= 0, np.flatnonzero(is_eligible)[nearest], -1)
+        return rows
+
+    def find_in_requests(self, attempts: Attempts) -> Integers:
+        """Return for each outcome the nearest attempt of the request that it names, or -1. Units may be hashes."""
+        rows = np.full(len(self), -1)
+        has_variation = np.not_equal(self.variation, ANY_VARIATION)
+        for needs_variation in (True, False):
+            if (is_sought := has_variation == needs_variation).any():
+                outcomes = self.at(is_sought)
+                named, own = (_hash_requests(each, with_variation=needs_variation) for each in (outcomes, attempts))
+                # A request's first row stands for it. No outcome finds the number after the last row.
+                request = np.where(attempts.has_request_id, find_hashes(own, own), len(attempts))
+                rows[is_sought] = _find_nearest(outcomes, find_hashes(named, own), attempts, request, is_timely=False)
         return rows
 
 
@@ -140,6 +179,7 @@ def read_outcome_columns(
     return {
         "call_id": call_id,
         "is_from_client": is_from_client,
+        "request_key": named_requests(hash_ids(events.rows["user_request_id"]).astype(np.int64)),
         "preference": preference * (events.is_outcome & describes_call),
         "faults": faults,
         "latency": latency.copy(),  # a view would keep all fields in memory
@@ -185,11 +225,19 @@ def _drop_last_bytes(texts: pa.StringArray, counts: Integers) -> pa.StringArray:
     return pieces.take(pa.array(np.arange(0, len(pieces), 2), mask=is_null))
 
 
-def _find_nearest(outcomes: TimedOutcomes, attempts: Attempts) -> Integers:
-    """Return for each outcome the attempt of the preceding hour that began closest to its time minus its latency."""
-    owner = _owners(outcomes)
+def _hash_requests(events: TimedOutcomes | Attempts, *, with_variation: bool) -> Integers:
+    variation = events.variation.astype(np.int64) * with_variation
+    return hash_rows(events.unit.astype(np.int64), variation, events.request_key >> PART_BITS)
+
+
+def _find_nearest(
+    outcomes: TimedOutcomes, owner: Integers, attempts: Attempts, attempt_owner: Integers, *, is_timely: bool
+) -> Integers:
+    """Return for each outcome its owner's attempt that began closest to its time minus its latency, or -1.
+
+    If `is_timely`, the attempt must be of the preceding hour.
+    """
     start = outcomes.time - durations(outcomes.latency)
-    attempt_owner = _owners(attempts)
     order = attempts.order_by(attempt_owner)
 
     sought = np.argsort(owner)  # lookups in order are three times as fast
@@ -200,8 +248,11 @@ def _find_nearest(outcomes: TimedOutcomes, attempts: Attempts) -> Integers:
 
     began = attempts.time[neighbours]
     age = outcomes.time - began
-    is_possible = (attempt_owner[neighbours] == owner) & (age >= -ALLOWED_EARLINESS) & (age <= MAX_DURATION)
-    before, after = np.where(is_possible, np.abs(began - start), NEVER)
+    is_possible = attempt_owner[neighbours] == owner
+    if is_timely:
+        is_possible &= (age >= -ALLOWED_EARLINESS) & (age <= MAX_DURATION)
+    is_too_late = age < -ALLOWED_EARLINESS  # such an attempt is taken only if there is no other
+    before, after = np.where(is_possible, np.abs(began - start) + is_too_late * (NEVER // 2), NEVER)
     return np.where(is_possible.any(axis=0), np.where(before <= after, *neighbours), -1)
 
 

@@ -12,7 +12,7 @@ import pyarrow as pa
 from contracts.flags import ROUTE_COLUMNS, Contract, Route
 from contracts.wire.route_settings import step_models
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour
-from unit_metrics.kernel.arrays import hash_texts, is_set, order_by_unit
+from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set, order_by_unit
 from unit_metrics.kernel.event_rows import EventRows
 
 Codes = npt.NDArray[np.integer]
@@ -23,6 +23,9 @@ NO_KEY: Final = 0
 
 IS_REQUEST_ID: Final = 1
 """The bit of a request key that tells the hash of a `userRequestId` from the hash of a `traceId`."""
+
+PART_BITS: Final = 32
+"""The last bits of a request key. The parts of a split request differ only in them, so outcomes still find these."""
 
 
 class CallMark(IntFlag):
@@ -117,6 +120,17 @@ ATTEMPT_COLUMNS: Final = frozenset(
 def request_keys(request_ids: Integers, traces: Integers) -> Integers:
     """Return each exposure's request key, given the hashes of its `userRequestId` and `traceId`; 0 if it has none."""
     return np.where(request_ids != NO_KEY, request_ids | IS_REQUEST_ID, traces & ~IS_REQUEST_ID)
+
+
+def named_requests(request_ids: Integers) -> Integers:
+    """Return the key of each outcome's request, given the hashes of `userRequestId`. A trace names no request."""
+    return request_keys(request_ids, np.zeros_like(request_ids))
+
+
+def keys_of_parts(keys: Integers, part: Integers) -> Integers:
+    """Return the keys with which the attempts of each `part` of a request are a request of their own."""
+    changed_bits = (1 << PART_BITS) - 1 - IS_REQUEST_ID
+    return keys & ~changed_bits | hash_rows(keys, part) & changed_bits
 
 
 def read_request_keys(events: pa.Table) -> Integers:

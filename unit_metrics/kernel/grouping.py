@@ -14,11 +14,10 @@ from dataclasses import dataclass, replace
 from typing import Final, Self
 
 import numpy as np
-import pyarrow as pa
 
 from contracts.durations import MINUTE, SECOND
 from sinks.formats.arrays import Booleans, Integers, is_run_start
-from unit_metrics.kernel.arrays import Floats, hash_rows, unit_time_keys
+from unit_metrics.kernel.arrays import Floats, hash_rows, number_hashes, unit_time_keys
 from unit_metrics.kernel.call_outcomes import durations
 from unit_metrics.kernel.calls import NO_KEY, Attempts, CallMark
 from unit_metrics.kernel.duplicates import find_repeated
@@ -54,7 +53,7 @@ class AttemptGroups:
 
         shared = attempts.at(rows)
         hashes = hash_rows(shared.unit, shared.variation, shared.request_key)
-        keys = pa.array(hashes).dictionary_encode().indices.to_numpy().astype(np.int64)
+        keys = number_hashes(hashes)
         order = shared.order_by(keys, CallMark.FAILED.is_in(shared.marks), CallMark.CANCELLED.is_in(shared.marks))
         rows = rows[order]
 

@@ -25,7 +25,7 @@ from contracts.durations import HOUR
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats, hash_rows, is_set, max_by_group, unit_time_keys
 from unit_metrics.kernel.call_outcomes import TimedOutcomes, durations
-from unit_metrics.kernel.calls import IS_REQUEST_ID, NO_KEY, Attempts, CallMark, Codes
+from unit_metrics.kernel.calls import IS_REQUEST_ID, NO_KEY, Attempts, CallMark, Codes, keys_of_parts
 from unit_metrics.kernel.grouping import MAX_PAUSE, MAX_UNMEASURED_PAUSE, find_shared_keys
 
 MAX_REST: Final = HOUR
@@ -93,7 +93,7 @@ class RequestDoubts:
         is_split = is_doubted & (is_contradicted | ~has_request_id)
         part = np.cumsum(is_pause)[is_split]
         split = rows[is_split]
-        doubts.split_keys[split] = hash_rows(attempts.request_key[split], part) | IS_REQUEST_ID
+        doubts.split_keys[split] = keys_of_parts(attempts.request_key[split], part) | IS_REQUEST_ID
         return doubts
 
 

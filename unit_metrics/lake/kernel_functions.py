@@ -136,8 +136,10 @@ def _read_step_events(events: pa.Table) -> dict[str, Any]:
     attempts = Attempts.of_exposures(rows, events)
     outcomes = TimedOutcomes.of_outcomes(rows, events)
 
-    call_id = np.where(is_outcome, outcomes.call_id, attempts.call_id)
-    return vars(attempts) | vars(outcomes) | {"call_id": call_id, "is_outcome": is_outcome, "copy": events["copy"]}
+    shared = {
+        name: np.where(is_outcome, vars(outcomes)[name], vars(attempts)[name]) for name in ("call_id", "request_key")
+    }
+    return vars(attempts) | vars(outcomes) | shared | {"is_outcome": is_outcome, "copy": events["copy"]}
 
 
 def _find_steps(events: pa.Table) -> pa.Table:
