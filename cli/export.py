@@ -47,7 +47,7 @@ def tables(
     ] = "parquet",
     as_json: JsonOption = False,
 ) -> None:
-    """Write requests, events_once, facts, record_problems, units, unit_metrics and results, for all flags.
+    """Write model_calls, requests, events_once, facts, record_problems, units, unit_metrics and results.
 
     Exits 4 if a flag has failed, or if it names a file that needs your attention.
     """

@@ -29,6 +29,7 @@ from sinks.snapshot import manifests_of_unit
 from sinks.storage import open_storage, parallel_map
 from sinks.storage.protocol import StoredFile
 from unit_metrics import views
+from unit_metrics.lake.absent_values import AbsentValues, unjoined_in_views
 from unit_metrics.lake.failures import translated_file_errors
 from unit_metrics.lake.lazy import LazyDataset, flags_of_query
 from unit_metrics.tasks.reader import LakePart
@@ -46,7 +47,7 @@ _VIEWS: Final = """
             nullif(retrieval_profile, '') AS retrieval_profile
         ),
         window_start::DATE AS dt, epoch, false AS is_final
-    FROM source.provisional_facts AS provisional
+    FROM source.open_facts AS provisional
     LEFT JOIN source.contracts USING (contract_version);
 
     CREATE OR REPLACE VIEW open_units WITH (defer_binding) AS
@@ -103,6 +104,9 @@ def create_live_facts(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> 
     connection.execute("USE source")
     connection.from_arrow(LazyDataset(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
     connection.execute("USE memory.main")
+    unjoined = unjoined_in_views(lake.snapshot)
+    facts = AbsentValues.of(lake.snapshot).query("source.provisional_facts", "open_events", unjoined)
+    connection.execute(f"CREATE VIEW source.open_facts WITH (defer_binding) AS {facts}")
     connection.execute(_VIEWS)
 
 

@@ -26,11 +26,11 @@ from operations.table_export.index.hash_store import HashStore
 from operations.table_export.index.links import find_links
 from operations.table_export.index.recent_subjects import RecentSubjects
 from operations.table_export.index.record_hashes import HOURS_PER_DAY, Hasher, Records, SubjectKind
-from operations.table_export.rows.calls import CallReader
+from operations.table_export.rows.call_reader import CallReader
+from operations.table_export.rows.call_tables import call_tables
 from operations.table_export.rows.hour_rows import divide_by_hour
-from operations.table_export.rows.request_rows import request_rows
 from operations.table_export.rows.request_rules import Reports, Trait, read_rules
-from operations.table_export.specs import EVENTS, REQUESTS
+from operations.table_export.specs import EVENTS
 from sinks.formats.parquet import ROW_GROUP_ROWS
 
 _DAY: Final = 20_000
@@ -87,13 +87,11 @@ def _time_requests(events: int) -> Iterator[float]:
 
         for _ in range(3):
             began = time.process_time()
-            reader = CallReader(
-                lambda _: (scratch / "events").read_bytes(), rules, lambda calls: calls.request_key != 0
-            )
-            shares = reader.read([_HOUR], [], events * 6 // 7, scratch)
-            batches = (batch for calls in shares for batch in request_rows(calls).to_batches())
-            with divide_by_hour(REQUESTS, batches, scratch) as rows_of:
-                write_file(scratch / "requests", REQUESTS, "", rows_of(_HOUR))
+            reader = CallReader(lambda _: (scratch / "events").read_bytes(), rules, np.empty(0, np.uint64))
+            calls = reader.read([_HOUR], [], events * 6 // 7, scratch)
+            for spec, batches in call_tables(calls, [_HOUR], rules, scratch):
+                with divide_by_hour(spec, batches, scratch) as rows_of:
+                    write_file(scratch / spec.name, spec, "", rows_of(_HOUR))
             yield time.process_time() - began
 
 
@@ -141,7 +139,7 @@ def _make_hashes(chance: np.random.Generator, hour: int, *, has_earlier_calls: b
         hours[:crossing] -= 1
         units[-crossing:], requests[-crossing:] = units[:crossing], requests[:crossing]
 
-    subjects = np.zeros((len(hours), 3), np.uint64)
+    subjects = np.zeros((len(hours), 4), np.uint64)
     subjects[:, 0] = SubjectKind.COPY.subjects(*chance.integers(1, 2**62, (2, len(hours))))
     subjects[: 2 * count, 1] = np.tile(SubjectKind.CALL.subjects(units, calls), 2)
     subjects[:count, 2] = SubjectKind.REQUEST.subjects(units, requests)

@@ -129,7 +129,7 @@ def _run_once(  # noqa: PLR0913, PLR0917 - the options of `run_query`
 
 def _explain_no_rows(connection: duckdb.DuckDBPyConnection, settings: Settings) -> str:
     """Return the message for an empty result. If the lake has no facts, it says when the first fact is expected."""
-    if connection.sql("FROM facts LIMIT 1").fetchall():
+    if connection.sql("FROM source.facts LIMIT 1").fetchall():
         return "0 rows"
     first_exposures = connection.sql(
         "SELECT text, epoch_us(min(event_time)) FROM exposures_open JOIN source.contracts USING (contract_version) "

@@ -16,7 +16,7 @@ Attribute = tuple[str, str]
 
 _UNITS: Final = """
 WITH attributes AS (
-    SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM facts
+    SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM source.facts
     UNION ALL SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM events
     UNION ALL SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM unjoined
     UNION ALL SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM unit_events

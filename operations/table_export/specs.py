@@ -76,7 +76,8 @@ EVENTS: Final = TableSpec(
     | _event_columns("assignment_unit model_route prompt_version retrieval_profile settings")
     | _event_columns("fallback_used failed cancelled trace_id user_request_id guardrail severity confirmed")
     | _texts("contract_version")
-    | _POSITION,
+    | _POSITION
+    | _event_columns("error_type listed_calls"),
     is_daily=True,
     order=("flag_key", "kind", "event_time"),
     version=2,
@@ -91,14 +92,35 @@ REQUESTS: Final = TableSpec(
     | {"attempts": pa.int64()}
     | _columns(pa.float64(), "latency_ms cost")
     | _columns(pa.int64(), "input_tokens output_tokens")
-    | _event_columns("attributes segments"),
+    | _event_columns("attributes segments")
+    | {"model_calls": pa.int64(), "error_type": pa.string()}
+    | {"time_to_first_token_ms": pa.float64(), "cached_input_tokens": pa.int64()},
     is_daily=True,
     order=("flag_key", "requested_at"),
     version=2,
 )
 
+MODEL_CALLS: Final = TableSpec(
+    "model_calls",
+    {"called_at": TIMESTAMP}
+    | _texts("unit_id user_request_id trace_id event_id")
+    | {"step": pa.int64(), "variations": pa.map_(pa.string(), pa.string())}
+    | _texts("model reported_model")
+    | {"is_helper": pa.bool_(), "ending": pa.string(), "failed": pa.bool_(), "error_type": pa.string()}
+    | {"latency_ms": pa.float64()}
+    | _columns(pa.int64(), "input_tokens cached_input_tokens output_tokens")
+    | {"cost": pa.float64()}
+    | _event_columns("attributes"),
+    is_daily=True,
+    order=("called_at",),
+)
+
 FACTS: Final = TableSpec(
-    "facts", {field.name: field.type for field in lake_tables.FACTS}, is_daily=True, order=("flag_key", "window_start")
+    "facts",
+    {field.name: field.type for field in lake_tables.FACTS},
+    is_daily=True,
+    order=("flag_key", "window_start"),
+    version=2,
 )
 
 PROBLEMS: Final = TableSpec(
@@ -123,7 +145,7 @@ RESULTS: Final = TableSpec(
     | _texts("headline explanation"),
 )
 
-OPTIONAL_TABLES: Final = (REQUESTS, FACTS, PROBLEMS)
+OPTIONAL_TABLES: Final = (REQUESTS, MODEL_CALLS, FACTS, PROBLEMS)
 """The export skips such a table if a user's folder has its name. Version 0.13.0 left these names free."""
 
 TABLES: Final = (EVENTS, UNITS, UNIT_METRICS, RESULTS, *OPTIONAL_TABLES)

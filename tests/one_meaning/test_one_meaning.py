@@ -14,7 +14,6 @@ from pydantic.alias_generators import to_snake
 
 from contracts.flag_files.fields import MetricDefinition, RatioDefinition
 from contracts.metrics.aggregates import AGGREGATES
-from contracts.metrics.traits import is_unknown_without_field
 from contracts.times import to_microseconds
 from operations.results.api import open_lake
 from signals.backtest import read_history
@@ -83,11 +82,7 @@ def names(drawn):
 def test_facts_match_the_reference_model(drawn):
     rows = ask(drawn, "FROM metrics_route QUALIFY row_number() OVER (PARTITION BY unit_id ORDER BY window_start) = 1")
     for metric in drawn.play.contract().fact_metrics:
-        filled = [row | {metric.name: metric.missing} if row[metric.name] is None else row for row in rows]
-        if is_unknown_without_field(metric):  # a fact has no value both without the event and without its field
-            known = Model(drawn, metric.name, model.FACTS).values()
-            filled = [row for row in filled if row[metric.name] or (row["unit_id"], row["variation"]) in known]
-        assert column(filled, metric.name) == expected(drawn, metric.name, model.FACTS), metric
+        assert column(rows, metric.name) == expected(drawn, metric.name, model.FACTS), metric
 
 
 @pytest.mark.nightly

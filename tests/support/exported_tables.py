@@ -6,6 +6,7 @@ import pickle
 from contextlib import suppress
 
 import duckdb
+import numpy as np
 import pyarrow as pa
 from deltalake import DeltaTable
 
@@ -22,7 +23,9 @@ from sinks.views import connect
 from tests.support.lake.searching import plain
 from tests.support.readout.releases import at
 from unit_metrics.kernel.call_events import CallEvents
-from unit_metrics.kernel.requests import Ending
+from unit_metrics.kernel.call_outcomes import CallOutcomes, durations
+from unit_metrics.kernel.calls import CallMark
+from unit_metrics.kernel.requests import Ending, Requests
 
 _ids = itertools.count(0xA000)
 
@@ -152,7 +155,24 @@ def requests_of_kernel(play):
             "ending": pa.array([Ending(ending).name.lower() for ending in found.ending], pa.string()),
             "attempts": found.attempts,
             "latency_ms": pa.array(found.latency, from_pandas=True),
-            "cost": pa.array(found.cost, from_pandas=True),
+            "cost": pa.array(found.cost, mask=np.isnan(found.cost) | _lacks_a_cost(calls)),
         }
     )
     return duckdb.sql(REQUEST_ROWS).fetchall()
+
+
+def _lacks_a_cost(calls):
+    """Return which requests have fewer costs than attempts that need one, if each call outcome has a cost."""
+    _, attempts = calls.attempts()
+    outcomes = CallOutcomes.select(calls, calls._find_outcomes(0))  # noqa: SLF001
+    attempt = outcomes.find_attempts(attempts)
+    outcomes, attempt = outcomes.at(attempt >= 0), attempt[attempt >= 0]
+    requests, request = Requests.of_paired(attempts, outcomes, attempt)
+
+    balance = np.bincount(request[attempt], minlength=len(requests.start))
+    began = attempts.time[attempt]
+    ends = (began + durations(outcomes.latency)) * (began == requests.first_start[request[attempt]])
+    for row in np.flatnonzero(~CallMark.FAILED.is_in(attempts.marks)):
+        is_spanned = row not in attempt and (ends[request[attempt] == request[row]] > attempts.time[row]).any()
+        balance[request[row]] -= not is_spanned
+    return balance < 0

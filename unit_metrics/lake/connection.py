@@ -30,6 +30,7 @@ from sinks.sql_text import empty_select, literal, parquet_rows, select_list, str
 from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.files.session import open_database
 from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.lake.absent_values import AbsentValues, unjoined_in_views
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.kernel_functions import create_kernel_functions
@@ -88,6 +89,9 @@ def connect_to_snapshot(source: LakeSource) -> duckdb.DuckDBPyConnection:
             connection.table(view)
         create_views(connection, source, _open_events_reader(connection, source))
         create_kernel_functions(connection, source.snapshot.contracts)
+        unjoined = unjoined_in_views(source.snapshot)
+        facts = AbsentValues.of(source.snapshot).query("source.facts_with_epoch", "events", unjoined)
+        connection.execute(f"CREATE VIEW facts WITH (defer_binding) AS {facts}")
     return connection
 
 

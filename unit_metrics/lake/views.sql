@@ -44,8 +44,8 @@ CREATE TABLE source.contracts (
     flag_key VARCHAR, epoch BIGINT, contract_version VARCHAR, experiment_key VARCHAR, "text" VARCHAR
 );
 
--- A row is a fact with the epoch of its contract.
-CREATE VIEW facts WITH (defer_binding) AS
+-- A row is a fact with the epoch of its contract. The view `facts` adds the values of absent_values.py.
+CREATE VIEW source.facts_with_epoch WITH (defer_binding) AS
 SELECT stored.*, contracts.epoch
 FROM source.facts AS stored
 LEFT JOIN source.contracts USING (contract_version);
@@ -159,7 +159,7 @@ every_record AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, severity, confirmed, attributes, segments,
-    assignment_unit, trace_id, user_request_id, event_id, settings,
+    assignment_unit, trace_id, user_request_id, event_id, settings, error_type, listed_calls,
     model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, checksum, contract_version, partition,
     window_start, dated_at, fate, reason, generation, topic, record_partition, "offset",
     CASE
@@ -186,7 +186,10 @@ with_flag AS (
     -- A close turns a missing map into an empty map. Here, both give the same row.
     SELECT * REPLACE (
         coalesce(corrected_values, "values", MAP {}) AS "values",
-        coalesce(nullif(corrected_attributes, MAP {}), attributes, MAP {}) AS attributes
+        coalesce(nullif(corrected_attributes, MAP {}), attributes, MAP {}) AS attributes,
+        if(corrected_values IS NULL, listed_calls, corrected_calls) AS listed_calls,
+        if(kind = 'exposure', failed IS TRUE, failed) AS failed,
+        if(kind = 'exposure', cancelled IS TRUE, cancelled) AS cancelled
     )
     FROM copies LEFT JOIN source.surplus_copies USING (flag_key, unit_id, generation, topic, "offset")
     WHERE is_surplus IS NOT TRUE  -- unlike an anti join, this passes a query's filters on to surplus_copies.py
@@ -199,7 +202,8 @@ without_flag AS (
 SELECT
     flag_key, unit_id, variation, kind, event, event_id, event_time, "values", attributes, segments, assignment_unit,
     model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, cancelled, trace_id, user_request_id,
-    guardrail, severity, confirmed, fate, reason, contract_version, generation, topic, partition, "offset"
+    guardrail, severity, confirmed, fate, reason, contract_version, generation, topic, partition, "offset", error_type,
+    listed_calls
 FROM (FROM with_flag UNION ALL BY NAME FROM without_flag);
 
 -- A row is an exposure whose fact window is still open.
@@ -220,7 +224,7 @@ WITH used AS (
         max(window_start) AS last_used,
         count(*) AS facts,
         count(*) FILTER (clean) AS clean
-    FROM facts
+    FROM source.facts
     GROUP BY contract_version
 )
 SELECT
@@ -248,6 +252,6 @@ SELECT
     {% for mark in marks %}
     , count(*) FILTER (list_contains(flags, {{ mark | literal }})) AS {{ mark }}
     {% endfor %}
-FROM facts
+FROM source.facts_with_epoch
 GROUP BY flag_key, epoch, variation
 ORDER BY flag_key, epoch, variation;

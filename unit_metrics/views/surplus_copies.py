@@ -43,7 +43,7 @@ _SCHEMA: Final = pa.schema(
     dict.fromkeys(["flag_key", "unit_id", "topic"], pa.string())
     | {"generation": pa.int32(), "offset": pa.int64(), "is_surplus": pa.bool_()}
     | {"corrected_values": pa.map_(pa.string(), pa.float64())}
-    | {"corrected_attributes": pa.map_(pa.string(), pa.string())}
+    | {"corrected_attributes": pa.map_(pa.string(), pa.string()), "corrected_calls": pa.string()}
 )
 
 _DAY_BITS: Final = 8
@@ -110,7 +110,7 @@ def _find_surplus(records: LakeRecords, condition: str) -> Iterator[pa.RecordBat
         WITH copies AS MATERIALIZED (
             SELECT
                 flag_key, unit_id, kind, event, event_id, event_time, copy, checksum, topic, generation, "offset",
-                "values", attributes
+                "values", attributes, listed_calls
             FROM source.records
             WHERE {condition} AND ({" OR ".join(is_on_day)}) AND ({repeated.hash_sql}) IN (FROM repeated)
         ),
@@ -137,7 +137,8 @@ def _find_surplus(records: LakeRecords, condition: str) -> Iterator[pa.RecordBat
                     ORDER BY is_counted DESC NULLS LAST, copies."offset"
                 ) AS is_surplus,
                 map_from_entries(counted."values") AS corrected_values,
-                map_from_entries(counted.attributes) AS corrected_attributes
+                map_from_entries(counted.attributes) AS corrected_attributes,
+                counted.listed_calls AS corrected_calls
             FROM copies LEFT JOIN counted USING (flag_key, unit_id, copy, event, event_time)
         )
         SELECT * EXCLUDE (is_counted) FROM judged WHERE is_surplus OR NOT is_counted

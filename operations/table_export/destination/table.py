@@ -20,10 +20,10 @@ FILE_KEY: Final = re.compile(r"dt=\d{4}-\d\d-\d\d/\d\d|[a-z0-9-]*-[0-9a-f]{12}|r
 """A *key* names a file of a table, without its extension: an hour, an experiment, or the only file."""
 
 _MAX_GROUP_BYTES: Final = 64 * 2**20
-_FILTERED: Final = FILTER_COLUMNS | {"metric", "candidate", "entered_at", "requested_at", "problem"}
+_FILTERED: Final = FILTER_COLUMNS | {"metric", "candidate", "entered_at", "requested_at", "called_at", "problem"}
 _RARELY_REPEATED: Final = HIGH_CARDINALITY_COLUMNS | {
-    *("event_time", "entered_at", "requested_at", "window_start", "window_end", "last_exposure_at"),
-    *("offset", "numerator", "latency_ms", "cost"),
+    *("event_time", "entered_at", "requested_at", "called_at", "window_start", "window_end", "last_exposure_at"),
+    *("offset", "numerator", "latency_ms", "time_to_first_token_ms", "cost"),
 }
 
 

@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import DAY
 from contracts.errors import DamagedFile
 from operations.table_export.digests import digest_of
 from operations.table_export.hours.known_hours import KnownHours, checksum_of
@@ -24,9 +25,11 @@ from operations.table_export.rows.file_rows import hours_of_rows
 from operations.table_export.rows.gap_rows import gap_rows
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.file_index import flag_tag, may_have_flag
+from sinks.formats.tables import day_of
 from sinks.snapshot import LakeSnapshot
 from sinks.time_selection import event_times_of
 from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.lake.absent_values import AbsentValues, MetricKey
 
 _DIGITS: Final = 10
 
@@ -67,11 +70,14 @@ class HourPlan:
     ) -> None:
         self._snapshot = snapshot
         self._shards = shards
-        self.damage = [Damage.of(file, error, snapshot) for shard in shards for file, error in shard.damaged]
+        damaged = {file.name: (file, error) for shard in shards for file, error in shard.damaged}
+        self.damage = [Damage.of(file, error, snapshot) for file, error in damaged.values()]
         first_known_day = math.ceil(max((shard.first_known_hour for shard in shards), default=0) / HOURS_PER_DAY)
         self.first_known_hour = (first_known_day + (0 if was_ever_swept else NEAR_DAYS)) * HOURS_PER_DAY
         """Earlier days stay as they are, because the index does not know all their records or links yet."""
 
+        absent = AbsentValues.of(snapshot)
+        unjoined_metrics = _find_unjoined_metrics(absent, snapshot, shards)
         self.known = KnownHours(
             totals=add_up([*(shard.totals for shard in shards), _sum_gaps(snapshot)]),
             all_links=np.frombuffer(b"".join(shard.links.tobytes() for shard in shards), LINK),
@@ -82,6 +88,8 @@ class HourPlan:
             flagless_times=[
                 event_times_of(file, snapshot.fact_window) for file in snapshot.files if file.table == "unit_events"
             ],
+            unjoined_metrics=unjoined_metrics,
+            absent_values=_absent_checksums(absent, unjoined_metrics, _unite(s.flags_with_facts for s in shards)),
         )
 
     def digests(self, table: HourlyTable, existing: Collection[int | None]) -> dict[int, str]:
@@ -104,6 +112,10 @@ class HourPlan:
             totals, links = (rows[np.isin(rows["hour"], [*hours])] for rows in (shard.totals, shard.links))
             needed = hours_to_read(table, replace(self.known, totals=totals, all_links=links, versioned={}), hours)
             names |= shard.files_with(table.part, [*needed]) | shard.unread_files_with(needed.difference(hours))
+        if table.part is Part.FACTS:  # their events show which expenses are unknown
+            days = {hour // HOURS_PER_DAY * DAY for hour in hours}
+            events = {file.name for file in self._snapshot.files if file.table == "events" and day_of(file) in days}
+            names |= events.difference(damage.name for damage in self.damage)
         return with_only(self._snapshot, names)
 
     @cached_property
@@ -134,6 +146,24 @@ def _sum_gaps(snapshot: LakeSnapshot) -> Sums:
     hashes = (checksum_of(gap) >> 28 for gap in gaps.to_pylist())  # 32 bits, like those of other rows
     rows = zip(hours_of_rows(gaps).tolist(), hashes, strict=True)
     return np.array([(hour, Part.PROBLEMS, 1, content) for hour, content in rows], SUM)
+
+
+def _find_unjoined_metrics(absent: AbsentValues, lake: LakeSnapshot, shards: Sequence[IndexedShard]) -> set[MetricKey]:
+    deleted = {name for manifest in lake.manifests for kind, name in manifest.deleted_names if kind == "outcome"}
+    flagless = deleted.union(*(shard.flagless_outcomes for shard in shards))
+    return absent.find_unjoined(flagless, {key for shard in shards for key in shard.fact_metrics})
+
+
+def _absent_checksums(
+    absent: AbsentValues, unjoined: Collection[MetricKey], flags_of_day: Mapping[int, Collection[str]]
+) -> dict[int, int]:
+    """Return `KnownHours.absent_values`. A day depends only on the flags that have facts on it."""
+    horizons = {(own.flag_key, absent.known_since(own.flag_key, metric)) for own, metric in absent.metrics}
+    checksums = {}
+    for day, flags in flags_of_day.items():
+        limits = {(flag, min(since, (day + 1) * DAY)) for flag, since in horizons if since > day * DAY}
+        checksums[day] = sum(checksum_of(reason) for reason in (*unjoined, *limits) if reason[0] in flags)
+    return checksums
 
 
 def _damage_checksums(damages: Iterable[Damage], erasure: str) -> Mapping[str, Mapping[int, int]]:

@@ -4,9 +4,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cache, cached_property
+from itertools import groupby
 from pathlib import Path
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
@@ -20,14 +20,16 @@ from operations.table_export.hours.backlog import Backlog, queue_hours
 from operations.table_export.hours.hour_plan import Damage, HourPlan, hours_to_read, is_current
 from operations.table_export.hours.tables import EVENTS_TABLE, FromCalls, FromLake, HourlyTable
 from operations.table_export.index.lake_index import StartTimer
-from operations.table_export.index.record_hashes import request_subjects
-from operations.table_export.rows.calls import CallReader, UnreadableHour
-from operations.table_export.rows.file_rows import hours_of_rows
+from operations.table_export.rows.call_reader import CallReader, Shares, UnreadableHour
+from operations.table_export.rows.call_tables import call_tables
+from operations.table_export.rows.calls import CallPiece
 from operations.table_export.rows.hour_rows import divide_by_hour
 from operations.table_export.specs import EVENTS, TableSpec
 from sinks.storage import open_storage
 from unit_metrics.tasks.progress import Progress
 from unit_metrics.tasks.reader import LakePart
+
+_Due = Mapping[HourlyTable, set[int]]
 
 
 @dataclass(frozen=True)
@@ -53,17 +55,26 @@ class HourWriter:
         backlog.begin_step({table.spec.name: self._due_hours(table) for table in self.existing})
         due_events = {*backlog.due(EVENTS.name)}
         overdue = self._overdue_hours(backlog)
-        for table in self.existing:
-            hours = {*backlog.due(table.spec.name)}
-            if isinstance(table.rows, FromCalls) and (unwritten := {*backlog.due(EVENTS.name)}):  # events come first
-                hours = {hour for hour in hours if unwritten.isdisjoint(self._hours_to_read(table, [hour]))}
+        for _, together in groupby(self.existing, lambda table: table.rows):
+            due = {table: self._writable_hours(table, backlog) for table in together}
             try:
-                backlog.remove(table.spec.name, self._write_table(table, hours, overdue[table], start_timer, progress))
+                written = self._write_tables(
+                    due, set[int]().union(*map(overdue.__getitem__, due)), start_timer, progress
+                )
             except UnreadableHour as error:
                 if error.hour in due_events:  # writing it again would never end
                     raise
                 self.destination.tables[EVENTS.name].update({}, [key_of(error.hour)])
                 return
+            for table, hours in written.items():
+                backlog.remove(table.spec.name, hours)
+
+    def _writable_hours(self, table: HourlyTable, backlog: Backlog) -> set[int]:
+        """Return a table's due hours, except those that wait for an hour of `events_once`."""
+        hours = {*backlog.due(table.spec.name)}
+        if isinstance(table.rows, FromCalls) and (unwritten := {*backlog.due(EVENTS.name)}):
+            return {hour for hour in hours if unwritten.isdisjoint(self._hours_to_read(table, [hour]))}
+        return hours
 
     @cached_property
     def _planned(self) -> dict[HourlyTable, dict[int, str]]:
@@ -88,27 +99,35 @@ class HourWriter:
     def _hours_to_read(self, table: HourlyTable, hours: Iterable[int]) -> set[int]:
         return hours_to_read(table, self.plan.known, hours)
 
-    def _write_table(
-        self, table: HourlyTable, hours: set[int], overdue: set[int], start_timer: StartTimer, progress: Progress
-    ) -> Collection[int]:
-        """Publish as many of some hours as there is time for, and remove obsolete files. Return the written hours."""
-        planned = self._planned[table]
-        queue = queue_hours(hours, self.plan.known.counts(table.part), overdue)
+    def _write_tables(
+        self, due: _Due, overdue: set[int], start_timer: StartTimer, progress: Progress
+    ) -> dict[HourlyTable, Collection[int]]:
+        """Publish as many due hours as there is time for, and remove obsolete files. Return the written hours.
+
+        The tables have the same inputs, and their rows are computed together.
+        """
+        first = next(iter(due))
+        hours = set[int]().union(*due.values())
+        queue = queue_hours(hours, self.plan.known.counts(first.part), overdue)
         has_time = start_timer()
+        new: dict[HourlyTable, dict[int, Path]] = {table: {} for table in due}
         with scratch_directory() as scratch:
-            new: dict[int, Path] = {}
             for number, group in enumerate([*queue.urgent, *queue.others]):
                 if number >= len(queue.urgent) and not has_time():
                     break
                 day = f"{to_datetime(group[0] * HOUR):%-d %b}"
-                progress(f"Exporting {table.spec.name} of {day}", 1 - (len(hours) - len(new)) / len(planned))
-                new |= self._write_hours(table, group, Path(scratch))
+                done = 1 - len(hours) / max(len(self._planned[table]) for table in due)
+                progress(f"Exporting {first.spec.name} of {day}", done)
+                for table, hour, path in self._write_hours(due, group, Path(scratch)):
+                    new[table][hour] = path
+                hours.difference_update(group)
 
-            keys = self.existing[table].keys() - {table.spec.empty_key}
-            kept = {key for key in keys if hour_of(key) in planned or self._stays(table, key)}
-            paths = {key_of(hour): path for hour, path in new.items()}
-            self.destination.update(table.spec, self.existing[table], paths, kept)
-        return new.keys()
+            for table, paths in new.items():
+                keys = self.existing[table].keys() - {table.spec.empty_key}
+                kept = {key for key in keys if hour_of(key) in self._planned[table] or self._stays(table, key)}
+                by_key = {key_of(hour): path for hour, path in paths.items()}
+                self.destination.update(table.spec, self.existing[table], by_key, kept)
+        return {table: paths.keys() for table, paths in new.items()}
 
     def _stays(self, table: HourlyTable, key: str) -> bool:
         """Return whether a file is frozen, or in the folder of an unknown day. Another writer may have merged it."""
@@ -116,33 +135,36 @@ class HourWriter:
         is_frozen = hour_of(key) is not None and key in self.frozen.get(table, ())
         return is_frozen or (hour_of(f"{folder}/00") or 0) < self.plan.first_known_hour
 
-    def _write_hours(self, table: HourlyTable, hours: Sequence[int], scratch: Path) -> dict[int, Path]:
-        """Write a temporary file for each of these hours. An hour that has only surplus copies gets an empty file."""
-        digests = self._planned[table]
+    def _write_hours(self, due: _Due, hours: Sequence[int], scratch: Path) -> Iterator[tuple[HourlyTable, int, Path]]:
+        """Write a temporary file for each of these hours that is due. An hour of only surplus copies has no rows."""
+        first = next(iter(due))
         damages: list[Damage] = []
-        match table.rows:
+        has_current_events = True
+        computed: Iterable[tuple[TableSpec, Iterable[pa.RecordBatch]]]
+        match first.rows:
             case FromLake(read):
-                batches = read(LakePart(self.lake, self.plan.files_for(table, hours)), hours)
-                damages = [damage for damage in self.plan.damage if table in damage.tables]
-            case FromCalls() as source:
-                batches, has_current_events = self._assemble(table, source, hours, scratch)
-                digests = digests if has_current_events else {}
+                lake = LakePart(self.lake, self.plan.files_for(first, hours))
+                computed = [(first.spec, read(lake, hours, self.plan.known))]
+                damages = [damage for damage in self.plan.damage if first in damage.tables]
+            case FromCalls():
+                calls, has_current_events = self._read_calls(first, hours, scratch)
+                computed = call_tables(calls, hours, self.plan.known.rules, scratch)
 
-        paths = {}
-        with divide_by_hour(table.spec, batches, scratch) as rows_of:
-            for hour in hours:
-                pieces = rows_of(hour)
-                for damage in damages:
-                    if hour in damage.hours:
-                        pieces = self._with_earlier_rows(table.spec, pieces, hour, damage)
-                paths[hour] = scratch / f"{hour}.parquet"
-                write_file(paths[hour], table.spec, digests.get(hour, ""), pieces)
-        return paths
+        tables = {table.spec: table for table in due}
+        for spec, batches in (pair for pair in computed if pair[0] in tables):
+            table = tables[spec]
+            with divide_by_hour(spec, batches, scratch) as rows_of:
+                for hour in due[table].intersection(hours):
+                    pieces = rows_of(hour)
+                    for damage in damages:
+                        if hour in damage.hours:
+                            pieces = self._with_earlier_rows(spec, pieces, hour, damage)
+                    path = scratch / f"{spec.name}-{hour}.parquet"
+                    write_file(path, spec, self._planned[table][hour] if has_current_events else "", pieces)
+                    yield table, hour, path
 
-    def _assemble(
-        self, table: HourlyTable, source: FromCalls, hours: Sequence[int], scratch: Path
-    ) -> tuple[Iterator[pa.RecordBatch], bool]:
-        """Return the rows of some hours, and whether their events were the planned ones, and not another export's."""
+    def _read_calls(self, table: HourlyTable, hours: Sequence[int], scratch: Path) -> tuple[Shares[CallPiece], bool]:
+        """Return the calls of some hours, and whether their events were the planned ones, and not another export's."""
         events = self.destination.tables[EVENTS.name]
         planned = self._planned[EVENTS_TABLE]
         outdated = []
@@ -157,11 +179,9 @@ class HourWriter:
             return content
 
         known = self.plan.known
-        reader = CallReader(read_hour, known.rules, lambda calls: np.isin(request_subjects(calls), self.plan.overused))
+        reader = CallReader(read_hour, known.rules, self.plan.overused)
         records = sum(known.counts(table.part).get(hour, 0) for hour in hours)
-        shares = reader.read(hours, self._hours_to_read(table, hours), records, scratch)
-        tables = (rows.filter(np.isin(hours_of_rows(rows), hours)) for rows in map(source.assemble, shares))
-        return (batch for rows in tables for batch in rows.to_batches()), not outdated
+        return reader.read(hours, self._hours_to_read(table, hours), records, scratch), not outdated
 
     def _with_earlier_rows(
         self, spec: TableSpec, pieces: Iterable[pa.Table], hour: int, damage: Damage

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain
 from typing import Final, NamedTuple
@@ -20,6 +20,7 @@ from operations.table_export.rows.request_rules import RequestRules, read_rules
 from sinks.formats.arrays import is_run_start
 from sinks.snapshot import longest_window_of
 from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.lake.absent_values import MetricKey
 
 
 class Input(NamedTuple):
@@ -59,6 +60,10 @@ class KnownHours:
     """For each table's name and hour, a checksum of the files that it needs, but that cannot be read."""
     flagless_times: Sequence[tuple[Instant, Instant]] = ()
     """The first and the last time of the events in each file of `unit_events`."""
+    unjoined_metrics: Collection[MetricKey] = ()
+    """The metrics that facts leave absent, since their events name no flag."""
+    absent_values: Mapping[int, int] = field(default_factory=dict)
+    """For each day, a checksum of what decides the values of facts without a metric's event."""
 
     def counts(self, part: Part) -> Mapping[int, int]:
         """Return the number of a part's rows in each hour that has any."""

@@ -9,19 +9,16 @@ a whole day.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 import pyarrow as pa
 
 from operations.table_export.hours.known_hours import Input, KnownHours
 from operations.table_export.index.file_summaries import Part
-from operations.table_export.index.record_hashes import SubjectKind
+from operations.table_export.index.record_hashes import HOURS_PER_DAY, SubjectKind
 from operations.table_export.index.subjects import hours_near
-from operations.table_export.rows.calls import Calls
-from operations.table_export.rows.hour_rows import read_events, read_stored
-from operations.table_export.rows.request_rows import request_rows
-from operations.table_export.specs import EVENTS, FACTS, PROBLEMS, REQUESTS, TableSpec
+from operations.table_export.rows.hour_rows import read_events, read_facts, read_problems
+from operations.table_export.specs import EVENTS, FACTS, MODEL_CALLS, PROBLEMS, REQUESTS, TableSpec
 from unit_metrics.tasks.reader import LakePart
 
 _NEIGHBOURS: Final = (-2, -1, 1, 2)
@@ -31,16 +28,13 @@ _NEIGHBOURS: Final = (-2, -1, 1, 2)
 class FromLake:
     """Rows that are read from the lake's files."""
 
-    read: Callable[[LakePart, Sequence[int]], Iterator[pa.RecordBatch]]
+    read: Callable[[LakePart, Sequence[int], KnownHours], Iterator[pa.RecordBatch]]
     """Yields the rows of some hours, given the files with their inputs."""
 
 
 @dataclass(frozen=True)
 class FromCalls:
-    """Rows that are assembled from the calls in the files of `events_once`."""
-
-    assemble: Callable[[Calls], pa.Table]
-    """Returns the rows of some units, given their calls in the hours of the inputs. Rows of other hours are dropped."""
+    """Rows that `call_tables` assembles from the files of `events_once`. These tables are written together."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -73,6 +67,10 @@ def call_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
     """
     yield from _all_calls(known, hour)
     yield known.narrowed_attributes()
+    yield known.attributes_without_flag(hour)
+    for other in known.links(SubjectKind.CALL, hour).hours:  # an outcome is a call of its own if its attempt is dropped
+        yield _corrections(known, other)
+        yield known.rules_of_day(other)
 
     attempts = known.links(SubjectKind.REQUEST, hour)
     yield attempts
@@ -92,12 +90,16 @@ def call_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
             yield from _all_calls(known, other)
 
 
-def stored_inputs(spec: TableSpec, part: Part, known: KnownHours, hour: int) -> Iterator[Input]:
-    """Yield an hour's rows of a table whose rows depend on no other row."""
-    yield known.rows(part, hour)
-    if "attributes" in spec.columns:
-        yield known.narrowed_attributes()
-    yield known.damaged_files(spec.name, hour)
+def fact_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
+    yield known.rows(Part.FACTS, hour)
+    yield Input(known.absent_values.get(hour // HOURS_PER_DAY, 0))
+    yield known.narrowed_attributes()
+    yield known.damaged_files(FACTS.name, hour)
+
+
+def problem_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
+    yield known.rows(Part.PROBLEMS, hour)
+    yield known.damaged_files(PROBLEMS.name, hour)
 
 
 def _hours_of_pairing(known: KnownHours, hour: int) -> list[int]:
@@ -120,11 +122,28 @@ def _all_calls(known: KnownHours, hour: int) -> Iterator[Input]:
 
 
 def _context_of_calls(known: KnownHours, hour: int) -> Iterator[Input]:
-    """Yield the outcomes of other hours that name an hour's calls, and the rules."""
+    """Yield the outcomes of other hours that name an hour's calls or requests, and the rules."""
     yield known.links(SubjectKind.CALL, hour)
+    yield from _named_requests(known, hour)
     yield known.windows(hour)
     yield known.rules_of_day(hour)
     yield known.damaged_files(REQUESTS.name, hour)
+
+
+def _named_requests(known: KnownHours, hour: int) -> Iterator[Input]:
+    """Yield the outcomes that name an hour's requests, and all attempts that these or the hour's outcomes may have."""
+    named = known.links(SubjectKind.NAMED, hour)
+    yield named
+    linked = {*named.hours}
+    for other in [*linked]:
+        further = known.links(SubjectKind.NAMED, other)
+        yield further
+        linked.update(further.hours)
+    for other in linked:
+        yield known.rows(Part.VERSIONS, other)  # a correction need not name the request again
+        yield _corrections(known, other)
+        yield known.windows(other)
+        yield known.rules_of_day(other)
 
 
 def _corrections(known: KnownHours, hour: int) -> Input:
@@ -138,25 +157,23 @@ def _may_repeat_earlier_call(known: KnownHours, hour: int) -> bool:
     return bool(copies) and not copies.isdisjoint(known.links(SubjectKind.CALL, hour).hours)
 
 
-def _stored_table(spec: TableSpec, part: Part, lake_tables: Sequence[str]) -> HourlyTable:
-    return HourlyTable(
-        spec, part, lake_tables, partial(stored_inputs, spec, part), FromLake(partial(read_stored, spec))
-    )
+_EVENT_ROWS: Final = FromLake(lambda lake, hours, _: read_events(lake, hours))
+_PROBLEM_ROWS: Final = FromLake(lambda lake, hours, _: read_problems(lake, hours))
+_FACT_ROWS: Final = FromLake(lambda lake, hours, known: read_facts(lake, hours, known.unjoined_metrics))
 
 
 SEGMENTS: Final = "segments"
 """Stands for the open events among `HourlyTable.lake_tables`."""
 
-_WITH_CALLS: Final = (SEGMENTS, "events", "unjoined")
+_WITH_EVENTS: Final = (SEGMENTS, "events", "unjoined", "unit_events")
 
-EVENTS_TABLE: Final = HourlyTable(
-    EVENTS, Part.EVENTS, (*_WITH_CALLS, "unit_events"), event_inputs, FromLake(read_events)
-)
+EVENTS_TABLE: Final = HourlyTable(EVENTS, Part.EVENTS, _WITH_EVENTS, event_inputs, _EVENT_ROWS)
 
 HOURLY_TABLES: Final = (
     EVENTS_TABLE,
-    HourlyTable(REQUESTS, Part.CALLS, _WITH_CALLS, call_inputs, FromCalls(request_rows)),
-    _stored_table(PROBLEMS, Part.PROBLEMS, ("refused", "events", "unjoined")),
-    _stored_table(FACTS, Part.FACTS, ("facts",)),
+    HourlyTable(REQUESTS, Part.CALLS, _WITH_EVENTS, call_inputs, FromCalls()),
+    HourlyTable(MODEL_CALLS, Part.CALLS, _WITH_EVENTS, call_inputs, FromCalls()),
+    HourlyTable(PROBLEMS, Part.PROBLEMS, ("refused", "events", "unjoined"), problem_inputs, _PROBLEM_ROWS),
+    HourlyTable(FACTS, Part.FACTS, ("facts",), fact_inputs, _FACT_ROWS),
 )
 """In the order in which a step writes them."""

@@ -18,7 +18,7 @@ from operations.table_export.rows.file_rows import FileRows, hours_of_rows
 from operations.table_export.rows.request_rules import CallRecords, Trait
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.committing.manifest import FileRef, SegmentRef
-from sinks.formats.arrays import Booleans, Integers, is_run_start
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_run_start, map_entries
 from sinks.formats.tables import day_of, read_table_file
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import Storage
@@ -71,6 +71,10 @@ class FileSummary(msgspec.Struct, frozen=True, array_like=True):
     """For each hour with versions, their distinct events."""
     days: list[int]
     """The days of its events."""
+    flagless_outcomes: list[str]
+    """The names of its outcomes without a flag."""
+    fact_metrics: dict[str, list[str]]
+    """For each flag of its facts, the metrics for which any fact has a value."""
     basis: str = ""
     """What else its rows depend on: the statuses of its dead letters, or the tables that a segment overlaps."""
 
@@ -96,17 +100,26 @@ class FileReader:
         traits = defaultdict[int, set[Trait]](set)
         versioned = defaultdict[int, set[VersionedEvent]](set)
 
+        flagless_outcomes = set[str]()
+        fact_metrics = defaultdict[str, set[str]](set)
+
         def describe(calls: CallRecords, records: Records) -> None:
             for day, trait in calls.traits_by_day():
                 traits[day].add(trait)
             for hour, event in _versioned_events(calls.events.rows, records):
                 versioned[hour].add(event)
+            if isinstance(file, FileRef) and file.table == "unit_events":
+                flagless_outcomes.update(
+                    calls.events.rows["event"].filter(calls.events.is_outcome).unique().to_pylist()
+                )
 
         records = self.hash_events(file, is_open, describe)
         sums = [sum_events(records)]
         for spec, part in ((FACTS, Part.FACTS), (PROBLEMS, Part.PROBLEMS)):
-            pieces = self.rows.read(spec, file) if isinstance(file, FileRef) else ()
-            sums += (_sum_by_hour(part, hours_of_rows(rows), self.hasher.hash_rows(rows)) for rows in pieces)
+            for rows in self.rows.read(spec, file) if isinstance(file, FileRef) else ():
+                sums.append(_sum_by_hour(part, hours_of_rows(rows), self.hasher.hash_rows(rows)))
+                for flag, names in _stored_metrics(rows) if spec is FACTS else ():
+                    fact_metrics[flag].update(names)
 
         totals = add_up(sums)
         has_letters = isinstance(file, FileRef) and file.table != "events" and (totals["part"] == Part.PROBLEMS).any()
@@ -115,6 +128,8 @@ class FileReader:
             traits={day: msgspec.json.encode(sorted(of_day)) for day, of_day in traits.items()},
             versioned={hour: sorted(events, key=repr) for hour, events in versioned.items()},
             days=records.days,
+            flagless_outcomes=sorted(flagless_outcomes),
+            fact_metrics={flag: sorted(names) for flag, names in fact_metrics.items()},
             basis=self.rows.ledger if has_letters else "",
         )
         return summary, records
@@ -202,6 +217,16 @@ def _versioned_events(rows: pa.Table, records: Records) -> Iterator[tuple[int, V
         versions = rows.select(["flag_key", "event"]).append_column("hour", pa.array(records.hour)).filter(has_version)
         for row in versions.group_by(versions.column_names, use_threads=False).aggregate([]).to_pylist():
             yield row["hour"], VersionedEvent(row["flag_key"], row["event"] if row["flag_key"] is None else None)
+
+
+def _stored_metrics(facts: pa.Table) -> Iterator[tuple[str, list[str]]]:
+    """Yield each flag of some facts, with the metrics that any of them has."""
+    flags = DictionaryColumn.encode(facts["flag_key"])
+    names, _, row = map_entries(facts["metrics"])
+    pairs = flags.take(row).zip_with(DictionaryColumn.encode(names))
+    stored = [pairs.values[code] for code in np.unique(pairs.codes).tolist()]
+    for flag in flags.values:
+        yield flag, [name for own_flag, name in stored if own_flag == flag]
 
 
 def _sum_by_hour(part: Part, hours: Integers | npt.NDArray[np.uint32], hashes: npt.NDArray[np.unsignedinteger]) -> Sums:

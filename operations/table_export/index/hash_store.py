@@ -26,7 +26,7 @@ class _Stored(NamedTuple):
 
 
 class HashStore:
-    """Keeps hashes between rounds: 8 bytes for each record of a file, and 28 more for the records of some days.
+    """Keeps hashes between rounds: 8 bytes for each record of a file, and 36 more for the records of some days.
 
     Files of the lake never change, so their names identify the hashes. Of a segment, it has only the open events.
     """

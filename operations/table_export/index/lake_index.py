@@ -30,13 +30,14 @@ from operations.table_export.index.file_summaries import (
 from operations.table_export.index.hash_store import HashStore
 from operations.table_export.index.links import Links
 from operations.table_export.index.recent_subjects import RecentSubjects
-from operations.table_export.index.record_hashes import Hasher
+from operations.table_export.index.record_hashes import HOURS_PER_DAY, Hasher
 from operations.table_export.index.shards import NEAR_DAYS, Shard, ShardUpdate, sum_days
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.formats.arrays import Integers
 from sinks.formats.parquet import writer_partition
 from sinks.snapshot import LakeSnapshot, take_snapshot
 from sinks.storage import open_storage
+from unit_metrics.lake.absent_values import MetricKey
 from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.progress import Progress
 
@@ -49,7 +50,7 @@ SWEEP_PAUSE_FACTOR: Final = 10
 StartTimer = Callable[[], Callable[[], bool]]
 """Returns a function that says whether there is still time for a step that begins now."""
 
-_FORMAT: Final = 3
+_FORMAT: Final = 4
 """Raise it when summaries or links are computed in another way."""
 
 _ACROSS_PARTITIONS: Final = -1
@@ -78,6 +79,10 @@ class IndexedShard:
     overused: frozenset[int]
     traits: Mapping[int, set[bytes]]
     versioned: Mapping[int, set[VersionedEvent]]
+    flagless_outcomes: set[str]
+    fact_metrics: set[MetricKey]
+    flags_with_facts: Mapping[int, set[str]]
+    """By day."""
     damaged: Sequence[tuple[LakeFile, DamagedFile]]
     unread_events: Mapping[str, range]
     first_known_hour: int
@@ -90,7 +95,12 @@ class IndexedShard:
         pieces = [summary.sums for summary in shard.files.values()]
         traits = defaultdict[int, set[bytes]](set)
         versioned = defaultdict[int, set[VersionedEvent]](set)
+        fact_metrics = set[MetricKey]()
+        flags_with_facts = defaultdict[int, set[str]](set)
         for summary in shard.files.values():
+            for flag, names in summary.fact_metrics.items():
+                fact_metrics.update((flag, name) for name in names)
+                flags_with_facts[int(summary.sums["hour"][0]) // HOURS_PER_DAY].add(flag)
             for day, encoded in summary.traits.items():
                 traits[day].add(encoded)
             for hour, events in summary.versioned.items():
@@ -109,6 +119,9 @@ class IndexedShard:
             overused=shard.links.overused,
             traits=traits,
             versioned=versioned,
+            flagless_outcomes={name for summary in shard.files.values() for name in summary.flagless_outcomes},
+            fact_metrics=fact_metrics,
+            flags_with_facts=flags_with_facts,
             damaged=[(update.files[name], error) for name, error in update.damaged.items()],
             unread_events=update.unread_events(),
             first_known_hour=first_known_hour,
@@ -243,13 +256,16 @@ class LakeIndex:
 def _divide(snapshot: LakeSnapshot) -> dict[int, dict[str, LakeFile]]:
     """Return the files of each shard by name. The newest files come first, because workers replace them soonest.
 
-    A unit's events are in one partition, until the topics change. A relayed row may move to another unit.
+    A unit's events are in one partition, until the topics change. Events without a flag are in two shards: a relayed
+    row may move to another unit, and a call outcome needs the exposures of its request.
     """
     by_partition = snapshot.generation == 1
     shards = defaultdict[int, dict[str, LakeFile]](dict)
     for manifest, segment in snapshot.segments:
         shards[manifest.partition if by_partition else _ACROSS_PARTITIONS][segment.name] = segment
     for file in sorted(snapshot.files, key=lambda file: file.name.partition("/dt=")[2], reverse=True):
-        is_local = by_partition and file.table != "unit_events"
-        shards[writer_partition(file.name) if is_local else _ACROSS_PARTITIONS][file.name] = file
+        if by_partition:
+            shards[writer_partition(file.name)][file.name] = file
+        if not by_partition or file.table == "unit_events":
+            shards[_ACROSS_PARTITIONS][file.name] = file
     return dict(shards)

@@ -37,10 +37,10 @@ MAX_REQUEST_HOURS: Final = 48
 """A request ID or trace is *overused* if a unit has it in more hours, as a probe may. It would link all hours."""
 
 _OVERUSED: Final = f"""
-    SELECT subject, list(DISTINCT hour // {HOURS_PER_DAY})
+    SELECT subject >> 1 << 1, list(DISTINCT hour // {HOURS_PER_DAY})
     FROM entries
-    WHERE subject >> 1 & 3 = {SubjectKind.REQUEST}
-    GROUP BY subject
+    WHERE subject >> 1 & 3 IN ({SubjectKind.REQUEST}, {SubjectKind.NAMED})
+    GROUP BY 1
     HAVING count(DISTINCT hour) > {MAX_REQUEST_HOURS}
 """  # noqa: S608 - numbers
 
@@ -122,4 +122,4 @@ def linked_hours(day: int, hours: int) -> Iterator[int]:
 
 
 def _without(entries: pa.Table, subjects: Collection[int]) -> pa.Table:
-    return entries.filter(~np.isin(entries["subject"].to_numpy(), np.fromiter(subjects, np.uint64)))
+    return entries.filter(~np.isin(entries["subject"].to_numpy() >> 1 << 1, np.fromiter(subjects, np.uint64)))

@@ -1,12 +1,13 @@
 """Reduces the events in a file of the lake to hashes.
 
-A record has up to three *subjects*. A subject is a hash that it shares with the records that can change its rows:
+A record has up to four *subjects*. A subject is a hash that it shares with the records that can change its rows:
 
 | kind of subject | shared by |
 |---|---|
 | `COPY` | an event, its copies and its corrections; also the versions of a relayed row |
 | `CALL` | an exposure, and the outcomes that name it |
 | `REQUEST` | the exposures with one request ID, or else with one trace |
+| `NAMED` | the call outcomes that name a request ID, and its exposures under all flags |
 
 Records without an ID or a version change only records of their own time, so they *link* nothing by themselves. The
 subjects must be at least as wide as the groups of `views.sql` and `corrections.sql`; a property test compares the two.
@@ -26,7 +27,7 @@ import pyarrow as pa
 from contracts.durations import DAY, HOUR
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
-from operations.table_export.rows.request_rules import CallRecords, hash_units
+from operations.table_export.rows.request_rules import CallRecords
 from operations.table_export.specs import EVENTS
 from sinks.formats.arrays import Booleans, Integers, as_entry_lists, to_microseconds
 from sinks.sql_text import literal, quote_identifier
@@ -51,11 +52,12 @@ Hashes = npt.NDArray[np.uint64]
 class SubjectKind(IntEnum):
     """What the records with one subject have in common."""
 
-    CONTINUED = 0
-    """Only of links: the attempts of a request that has certainly begun in an earlier hour of the day."""
+    NAMED = 0
     COPY = 1
     CALL = 2
     REQUEST = 3
+    CONTINUED = 4
+    """Only of links: the attempts of a request that has certainly begun in an earlier hour of the day."""
 
     def subjects(self, owners: Integers, ids: Integers) -> Hashes:
         """Return the subjects of some hashed IDs, given the hashes of their owners or units; 0 where there is no ID."""
@@ -78,13 +80,13 @@ class Records(NamedTuple):
     """Since 1970."""
     content: npt.NDArray[np.uint32]
     subjects: Hashes
-    """Three for each record; 0 stands for none."""
+    """Four for each record; 0 stands for none."""
     unit: npt.NDArray[np.uint32]
     """A hash of the flag and unit of a call or a version, and `IS_SURE_ATTEMPT`; 0 for other records."""
 
     @classmethod
     def without_subjects(cls, hour: npt.NDArray[np.uint32], content: npt.NDArray[np.uint32]) -> Self:
-        return cls(hour, content, np.zeros((len(hour), 3), np.uint64), np.zeros(len(hour), np.uint32))
+        return cls(hour, content, np.zeros((len(hour), 4), np.uint64), np.zeros(len(hour), np.uint32))
 
     @classmethod
     def concatenate(cls, pieces: Iterable["Records"]) -> Self:
@@ -152,22 +154,28 @@ class Hasher:
 
         marks = hashes["has_version"] * RecordMark.HAS_VERSION.value | calls.is_call * RecordMark.IS_CALL.value
         marks |= calls.is_unpaired * RecordMark.IS_UNPAIRED.value
-        units = hash_units(rows)
+        units = calls.unit_in_flag
         call = SubjectKind.CALL.subjects(units, calls.call_id)
         call_or_row = np.where(calls.names_call, call, hashes["row"])
 
         is_sure = (calls.request_key & IS_REQUEST_ID > 0) & CallMark.NAMES_ROUTE.is_in(read_reported_marks(rows))
         unit = (units << 2 | 2 | is_sure * IS_SURE_ATTEMPT) * (calls.names_call | hashes["has_version"])
+        named = naming_subjects(calls)
+        named[calls.is_exposure & (named > 0)] |= CANNOT_LINK  # only an outcome links the hours of its request
         return Records(
             hour=(to_microseconds(rows["event_time"]) // HOUR).astype(np.uint32),
             content=hashes["content"].astype(np.uint32) | marks.astype(np.uint32),
-            subjects=np.column_stack([hashes["copy"], call_or_row, request_subjects(calls)]),
+            subjects=np.column_stack([hashes["copy"], call_or_row, request_subjects(calls), named]),
             unit=unit.astype(np.uint32),
         )
 
 
 def request_subjects(calls: CallRecords) -> Hashes:
     return SubjectKind.REQUEST.subjects(calls.owner, calls.request_key)
+
+
+def naming_subjects(calls: CallRecords) -> Hashes:
+    return SubjectKind.NAMED.subjects(calls.unit, calls.named_request)
 
 
 def with_event_columns(rows: pa.RecordBatch) -> pa.RecordBatch:

@@ -165,7 +165,7 @@ class _HashSet:
 def _doubtful_attempts(calls: Records) -> Hashes:
     """Return the request plus the hour of each attempt that may be dropped as a copy of another request's attempt."""
     with_id = calls.at(calls.subjects[:, 0] & CANNOT_LINK == 0)
-    copies, _, requests = with_id.subjects.T + with_id.hour
+    copies, _, requests, _ = with_id.subjects.T + with_id.hour
     pairs = np.unique(np.column_stack([copies, requests]), axis=0)
     return np.asarray(pairs[equals_neighbour(pairs[:, 0]), 1])
 

@@ -116,7 +116,9 @@ def hours_of_rows(rows: pa.Table | pa.RecordBatch) -> Integers:
     A record without a time is dated 1970-01-01, 00:00. It gets hour 1, since `TableSpec.empty_key` is that of hour 0.
     """
     names = [
-        name for name in ("requested_at", "window_start", "record_time", "event_time") if name in rows.column_names
+        name
+        for name in ("requested_at", "called_at", "window_start", "record_time", "event_time")
+        if name in rows.column_names
     ]
     times = to_microseconds(pc.coalesce(*(rows[name] for name in names)))
     return np.maximum(times // HOUR, 1)

@@ -5,7 +5,7 @@ even when it spills.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
@@ -26,8 +26,9 @@ from sinks.sql_text import quote_identifier
 from sinks.storage import open_storage
 from sinks.storage.temporary import translate_temporary_file_errors
 from unit_metrics.files.session import configure_for_entries
+from unit_metrics.lake.absent_values import AbsentValues, MetricKey
 from unit_metrics.lake.batches import combine_batches
-from unit_metrics.lake.connection import connect_to_snapshot, translated_errors
+from unit_metrics.lake.connection import connect_to_snapshot, connect_to_tables, translated_errors
 from unit_metrics.lake.failures import translated_file_errors
 from unit_metrics.tasks.progress import no_progress
 from unit_metrics.tasks.reader import LakePart
@@ -57,12 +58,10 @@ def divide_by_hour(
 
 def read_events(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch]:
     """Yield some hours of the view `events_once`."""
-    spans = merge_ranges((hour * HOUR, (hour + 1) * HOUR) for hour in hours)
-    is_in_span = "event_time >= make_timestamptz({}) AND event_time < make_timestamptz({})".format
     query = f"""
         SELECT {", ".join(map(quote_identifier, EVENTS.columns))}
         FROM events_once
-        WHERE {is_in_span(spans[0][0], spans[-1][1])} AND ({" OR ".join(is_in_span(*span) for span in spans)})
+        WHERE {_is_in_hours("event_time", hours)}
     """  # noqa: S608 - our own names, and numbers
 
     with translated_errors(lake.location), closing(connect_to_snapshot(lake)) as connection:
@@ -74,18 +73,34 @@ def read_events(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch
         )
 
 
-def read_stored(spec: TableSpec, lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch]:
-    """Yield some hours of `facts` or `record_problems`."""
+def read_facts(lake: LakePart, hours: Sequence[int], unjoined: Collection[MetricKey]) -> Iterator[pa.RecordBatch]:
+    """Yield some hours of the view `facts`, given the metrics whose events join no facts."""
+    columns = ", ".join(map(quote_identifier, FACTS.columns))
+    is_wanted = _is_in_hours("window_start", hours)
+    facts = f"(SELECT {columns} FROM source.facts WHERE {is_wanted})"  # noqa: S608 - our own names, and numbers
+    query = AbsentValues.of(lake.snapshot).query(facts, f"(FROM events WHERE {is_wanted})", unjoined)
+
+    with translated_errors(lake.location), closing(connect_to_tables(lake)) as connection:
+        connection.execute("SET threads = 1")
+        batches = stream_batches(connection.sql(query), _BATCH_ROWS)
+        yield from map(AttributeFilter(lake.snapshot.contracts).apply, batches)
+
+
+def read_problems(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch]:
+    """Yield some hours of `record_problems`."""
     reader = FileRows(open_storage(lake.location), lake.snapshot)
-    attributes = AttributeFilter(lake.snapshot.contracts)
     for file in lake.snapshot.files:
         with translated_file_errors(lake.location, file.name):
-            for rows in reader.read(spec, file):
-                batches = rows.filter(np.isin(hours_of_rows(rows), hours)).to_batches()
-                yield from map(attributes.apply, batches) if spec is FACTS else batches
-    if spec is PROBLEMS:
-        gaps = gap_rows(lake.snapshot)
-        yield gaps.filter(np.isin(hours_of_rows(gaps), hours))
+            for rows in reader.read(PROBLEMS, file):
+                yield from rows.filter(np.isin(hours_of_rows(rows), hours)).to_batches()
+    gaps = gap_rows(lake.snapshot)
+    yield gaps.filter(np.isin(hours_of_rows(gaps), hours))
+
+
+def _is_in_hours(column: str, hours: Iterable[int]) -> str:
+    spans = merge_ranges((hour * HOUR, (hour + 1) * HOUR) for hour in hours)
+    is_in_span = f"{column} >= make_timestamptz({{}}) AND {column} < make_timestamptz({{}})".format
+    return f"{is_in_span(spans[0][0], spans[-1][1])} AND ({' OR '.join(is_in_span(*span) for span in spans)})"
 
 
 def _split_by_hour(batch: pa.RecordBatch) -> Iterator[tuple[int, pa.RecordBatch]]:

@@ -5,6 +5,7 @@ outcome has a latency. A readout decides this from the whole experiment, but a r
 keeps the distinct *traits* of each file's calls, and the kernel's rules are applied to these.
 """
 
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -17,13 +18,22 @@ import pyarrow as pa
 from contracts.durations import DAY
 from contracts.events import UNNAMED
 from contracts.flag_files.changes import is_shared_change
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT
+from contracts.flag_files.model_names import model_name_pattern, parse_model
 from contracts.flags import Contract, Route
-from contracts.metrics.request_fields import CALL_FIELDS, COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
+from contracts.metrics.request_fields import ABANDONED_FIELD, CALL_FIELDS, COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
 from contracts.wire.markers import DELETED_MARKER
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.call_outcomes import OutcomePreference, hash_call_ids, outcome_preferences
-from unit_metrics.kernel.calls import NO_KEY, CallMark, find_evaluations, read_reported_marks, read_request_keys
+from unit_metrics.kernel.calls import (
+    IS_REQUEST_ID,
+    NO_KEY,
+    CallMark,
+    find_evaluations,
+    read_reported_marks,
+    read_request_keys,
+)
 from unit_metrics.kernel.event_readings import NamedEvents
 
 
@@ -36,13 +46,35 @@ class Reports(IntFlag):
     INPUT_TOKENS = 8
     OUTPUT_TOKENS = 16
     OTHER = 32
+    CACHED_TOKENS = 64
+    FIRST_TOKEN = 128
+    MODEL_CALLS = 256
+    """Their number, or their list."""
+    ABANDONED = 512
 
+
+NUMBERS: Final = {
+    "latency": (LATENCY_FIELD, Reports.LATENCY),
+    "cost": (COST_FIELD, Reports.COST),
+    "input_tokens": ("inputTokens", Reports.INPUT_TOKENS),
+    "cached_input_tokens": ("cachedInputTokens", Reports.CACHED_TOKENS),
+    "output_tokens": ("outputTokens", Reports.OUTPUT_TOKENS),
+    "time_to_first_token": ("timeToFirstTokenMs", Reports.FIRST_TOKEN),
+    "model_calls": ("modelCalls", Reports.MODEL_CALLS),
+}
+"""The field behind each numeric column of outcomes."""
+
+NO_FLAG: Final = ""
+"""The version and the variation in the traits of outcomes without a flag."""
+
+_CACHE: Final = "cache"
+"""What the clients report as the model of a cache hit."""
 
 _REPORTS_OF_FIELD: Final = (
     dict.fromkeys(CALL_FIELDS, Reports.OTHER)
     | dict.fromkeys(FAULT_FIELDS, Reports.FAULTS)
-    | {LATENCY_FIELD: Reports.LATENCY, COST_FIELD: Reports.COST}
-    | {"inputTokens": Reports.INPUT_TOKENS, "outputTokens": Reports.OUTPUT_TOKENS}
+    | dict(NUMBERS.values())
+    | {ABANDONED_FIELD: Reports.ABANDONED}
 )
 
 
@@ -63,26 +95,38 @@ class CallRecords:
 
     def __init__(self, rows: pa.Table) -> None:
         self.events = NamedEvents(rows)
-        has_flag = is_set(rows["flag_key"].is_valid())
+        self.has_flag = has_flag = is_set(rows["flag_key"].is_valid())
         self.is_exposure = self.events.kinds.where(lambda kind: kind == "exposure")
         self.reports = np.zeros(len(rows), np.int64)
         for field, bit in _REPORTS_OF_FIELD.items():
-            self.reports[~np.isnan(self.events.numbers(field)) & self.events.is_outcome & has_flag] |= bit.value
+            self.reports[~np.isnan(self.events.numbers(field)) & self.events.is_outcome] |= bit.value
+        self.reports[is_set(rows["listed_calls"].is_valid())] |= Reports.MODEL_CALLS.value
 
         self.is_call: Booleans = self.is_exposure | (self.reports > 0)
-        self.owner = hash_owners(rows)
+        self.unit = hash_texts(rows["unit_id"])
+        self.unit_in_flag = hash_rows(hash_texts(rows["flag_key"]), self.unit)
+        """A correction may name another variation than its original."""
+        self.owner = hash_rows(self.unit_in_flag, hash_texts(rows["variation"]))
+        """A request has attempts of only one flag, unit and variation."""
         self.call_id, is_from_client = hash_call_ids(rows["event_id"], self.events.names, self.events.is_outcome)
-        self.is_unpaired: Booleans = (self.reports > 0) & ~is_from_client
+        self.is_unpaired: Booleans = (self.reports > 0) & has_flag & ~is_from_client
         is_deleted = self.events.numbers(DELETED_MARKER) > 0
-        self.names_call: Booleans = self.is_call | (has_flag & (is_from_client | is_deleted))
+        self.names_call: Booleans = has_flag & (self.is_call | is_from_client | is_deleted)
         """Also true of a deletion or correction that reports nothing, since it takes away what its original reports."""
-        self.request_key: Integers = np.where(self.is_exposure, read_request_keys(rows), NO_KEY)
+        keys = read_request_keys(rows)
+        self.request_key: Integers = np.where(self.is_exposure, keys, NO_KEY)
+        is_found_by_request = self.is_call & (keys & IS_REQUEST_ID > 0) & ~(is_from_client & has_flag)
+        self.named_request: Integers = np.where(is_found_by_request, keys, NO_KEY)
+        """The `userRequestId` of an exposure, or of an outcome that may need it to find its exposure."""
 
     def traits(self) -> DictionaryColumn:
         """Return the fields of each event's `Trait`. They mean nothing for an event that is no call."""
         rows = self.events.rows
         marks = read_reported_marks(rows).astype(np.int64) * self.is_exposure
-        version, variation = (DictionaryColumn.encode(rows[name]) for name in ("contract_version", "variation"))
+        version, variation = (
+            DictionaryColumn.encode(rows[name]).map_to_values(lambda text: text or NO_FLAG)
+            for name in ("contract_version", "variation")
+        )
         numbers = (DictionaryColumn.encode(pa.array(column)) for column in (marks, self.reports))
         return version.zip_with(variation, self.events.names, *numbers)
 
@@ -119,23 +163,27 @@ class RequestRules:
         return next((route for route in routes if model and route.accepts_model(model)), routes[0]).model_route
 
     def model_name(self, variation: str, model: str | None) -> str | None:
-        """Return the flag file's name for a reported model: `gpt-4.1` for `gpt-4.1-2025-04-14`."""
-        if model in {None, UNNAMED}:
-            return self.planned_model(variation, None)
-        declared = [route for routes in self.planned.values() for route in routes]
-        exact = [route for route in declared if route.model_route == model]
-        named = (route for route in (*exact, *self.planned.get(variation, ()), *declared) if route.model_route)
-        return next((route.model_route for route in named if route.accepts_model(str(model))), model)
+        """Return the flag file's name for the very model that ran, or else the reported name without its date.
+
+        So `gpt-4.1-2025-04-14` is `gpt-4.1`, unless the flag file pins that date. A router's name stands for no model.
+        """
+        own = self.planned.get(variation, [Route()])
+        if model is None or model == UNNAMED:
+            return _first_real_model(own[0])
+
+        routes = (*own, *(route for routes in self.planned.values() for route in routes))
+        names = [name for route in routes for name in (*route.models, route.model_route) if name]
+        if model in names:
+            return model
+        snapshot = parse_model(model).snapshot
+        undated = re.sub(f"[-@]{snapshot}", "", model, count=1) if snapshot else model
+        return next((name for name in names if re.fullmatch(model_name_pattern(name), model)), undated)
 
 
-def hash_units(rows: pa.Table) -> Integers:
-    """Return a hash of each event's flag and unit. A correction may name another variation than its original."""
-    return hash_rows(hash_texts(rows["flag_key"]), hash_texts(rows["unit_id"]))
-
-
-def hash_owners(rows: pa.Table) -> Integers:
-    """Return a hash of each event's flag, unit and variation. A request has events of only one owner."""
-    return hash_rows(*(hash_texts(rows[name]) for name in ("flag_key", "unit_id", "variation")))
+def _first_real_model(route: Route) -> str | None:
+    """Return the model of a call that names none. If `models` lists the route's own name, that is no router's."""
+    models = [name for name in route.models if name != _CACHE]
+    return models[0] if models and route.model_route not in models else route.model_route
 
 
 def read_rules(contracts: Iterable[Contract], traits: Collection[Trait]) -> dict[str, RequestRules]:
@@ -147,7 +195,9 @@ def read_rules(contracts: Iterable[Contract], traits: Collection[Trait]) -> dict
     for trait in traits:
         traits_of_version[trait.contract_version].append(trait)
 
-    rules = {}
+    call_events = {DEFAULT_CALL_EVENT, *(each.call_event for versions in experiments.values() for each in versions)}
+    flagless = call_events.intersection(trait.event for trait in traits_of_version[NO_FLAG])
+    rules = {NO_FLAG: RequestRules(None, {}, frozenset(), dict.fromkeys(sorted(flagless), sum(Reports)))}
     for (_, experiment_key), versions in experiments.items():
         used = [trait for version in versions for trait in traits_of_version.get(version.version, ())]
         evaluations = _find_evaluations([trait for trait in used if not trait.reports])
@@ -190,7 +240,7 @@ def _find_sources(contract: Contract, outcomes: Sequence[Trait]) -> dict[str, in
         names = {trait.event for trait in outcomes if trait.reports & report}
         ranks = {name: preferences.get(name, OutcomePreference.OTHER_NAME) for name in names}
         for name, rank in ranks.items():
-            may_count = report is not Reports.FAULTS or rank > OutcomePreference.OTHER_NAME
+            may_count = report not in Reports.FAULTS | Reports.ABANDONED or rank > OutcomePreference.OTHER_NAME
             if rank == max(ranks.values()) and may_count:
                 sources[name] |= report.value
     return dict(sources)

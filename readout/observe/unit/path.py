@@ -39,7 +39,7 @@ _SIMILAR_IDS: Final = """
     WITH units AS (
         -- DuckDB would move the filter below a DISTINCT, and compare the ID of each event.
         SELECT unnest(list(DISTINCT unit_id)) AS unit_id
-        FROM (SELECT unit_id FROM facts UNION ALL SELECT unit_id FROM source.segments)
+        FROM (SELECT unit_id FROM source.facts UNION ALL SELECT unit_id FROM source.segments)
     )
     SELECT unit_id
     FROM units

@@ -2,7 +2,7 @@
 SELECT
     flag_key, variation, state, window_start AS start, window_end AS "end", flags AS marks, epoch, metrics,
     attributes, contract_version, false AS is_open
-FROM facts
+FROM source.facts_with_epoch
 WHERE unit_id = $unit
 UNION ALL BY NAME
 SELECT

@@ -75,7 +75,7 @@ def test_a_start_and_a_round_read_and_keep_as_much_at_any_age(tmp_path, hashed):
             hashed.clear()
             play.call(play.now + 0.001, "bob_88", "candidate")
             play.work(close=False)
-            assert [name.partition("/")[0] for name in restarted.round()] == ["events_once", "requests"]
+            assert [name.partition("/")[0] for name in restarted.round()] == ["events_once", "model_calls", "requests"]
             reads.append(len(hashed))
         return reads, len({*process_directory().glob("hashes-*/*")} - stored_before), restarted.sweep()
 
@@ -231,12 +231,14 @@ def test_without_its_cache_an_export_writes_new_events_first_and_undoes_no_corre
     restarted = exported.anew()
     play.call(play.now + 0.1, "bob_88", "candidate")
     play.work(close=False)
-    assert restarted.round() == [f"{table}/{at(play.now):dt=%Y-%m-%d/%H}" for table in ("events_once", "requests")]
+    assert restarted.round() == [
+        f"{table}/{at(play.now):dt=%Y-%m-%d/%H}" for table in ("events_once", "model_calls", "requests")
+    ]
     assert not any(f"dt={at(1).date()}" in name for name in hashed)
     assert (orders(exported), restarted.export.daily.reflected) == ([("order 1", 10), ("order 2", 1)], None)
 
     assert restarted.sweep()
-    assert [name for name in restarted.round() if not name.startswith("requests")] == []
+    assert [name for name in restarted.round() if not name.startswith(("model_calls", "requests"))] == []
     assert restarted.export.daily.reflected
 
 

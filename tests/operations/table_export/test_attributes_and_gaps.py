@@ -30,24 +30,30 @@ def export(tmp_path, **fields):
 
 def names(exported):
     return {
-        table: [name for (name,) in exported.ask(NAMES.format(table))] for table in ("events_once", "requests", "facts")
+        table: [name for (name,) in exported.ask(NAMES.format(table))]
+        for table in ("events_once", "requests", "model_calls", "facts")
     }
 
 
 def test_a_list_keeps_other_attributes_out_but_not_the_texts_that_metrics_read(tmp_path):
     metrics = {"solved": SOLVED | {"where": {"channel": "chat"}}}
     exported = export(tmp_path, attributes=["plan"], metrics=metrics, guardrailMetrics=[])
-    assert names(exported) == {"events_once": ["channel", "plan"], "requests": ["plan"], "facts": ["plan"]}
+    assert names(exported) == {
+        "events_once": ["channel", "plan"],
+        "requests": ["plan"],
+        "model_calls": ["plan"],
+        "facts": ["plan"],
+    }
     assert exported.files_with(CONTEXT["email"]) == []
 
 
 def test_without_a_list_all_attributes_stay_until_one_is_added(tmp_path):
     exported = export(tmp_path)
-    assert [*names(exported).values()] == [["email", "plan"]] * 3
+    assert [*names(exported).values()] == [["email", "plan"]] * 4
 
     exported.play.edit(attributes=["plan"], close=False)
     exported.run()
-    assert [*names(exported).values()] == [["plan"]] * 3
+    assert [*names(exported).values()] == [["plan"]] * 4
     assert exported.files_with(CONTEXT["email"]) == []
 
 

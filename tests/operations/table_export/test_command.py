@@ -57,7 +57,7 @@ def test_it_prints_the_rows_of_each_table(play, tmp_path, monkeypatch):
         "directory": "out",
         "format": "parquet",
         "rows": {"events_once": 6, "units": 3, "unit_metrics": 4, "results": 2}
-        | {"requests": 3, "facts": 2, "record_problems": 0},
+        | {"requests": 3, "model_calls": 3, "facts": 2, "record_problems": 0},
         "complete_through": None,
         "problems": [],
     }
@@ -105,7 +105,13 @@ def test_files_beside_the_tables_are_left_alone_but_a_file_among_their_rows_is_r
 @pytest.mark.parametrize("table_format", ["parquet", "delta"])
 @pytest.mark.parametrize(
     "path",
-    ["requests/mine.parquet", "facts/year=2026/mine.parquet", "record_problems/dt=2026-06-07/00.parquet", "facts"],
+    [
+        "requests/mine.parquet",
+        "model_calls/mine.csv",
+        "facts/year=2026/mine.parquet",
+        "record_problems/dt=2026-06-07/00.parquet",
+        "facts",
+    ],
 )
 def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play, tmp_path, path, table_format, caplog):
     out, name = tmp_path / "out", path.partition("/")[0]
@@ -119,7 +125,7 @@ def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play
 
     done = export(play, *options)
     rows = json.loads(done.stdout)["rows"]
-    assert (done.returncode, len(rows), rows["events_once"], name in rows) == (0, 6, 4, False)
+    assert (done.returncode, len(rows), rows["events_once"], name in rows) == (0, 7, 4, False)
     assert f"skipped the table {name}" in caplog.text
     assert ([*out.glob(f"{name}/**/*")], (out / path).read_text()) == (before, "mine")
 

@@ -92,7 +92,7 @@ def test_the_rows_that_stay_beside_a_missing_file_lose_the_forgotten_id(tmp_path
     assert exported.ask(units) == [("bob_88",), ("cy_99",), ("dan_11",)]
     exported.run()
     assert exported.files_with("ada_77") == []
-    assert "of events_once and requests and record_problems may mention a forgotten ID" in " ".join(
+    assert "of events_once and requests and model_calls and record_problems may mention a forgotten ID" in " ".join(
         exported.result.problems
     )
 

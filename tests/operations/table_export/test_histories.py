@@ -14,7 +14,7 @@ from operations.table_export import export
 from operations.table_export.destination.cache_file import CACHE_FOLDER
 from operations.table_export.hours import backlog
 from operations.table_export.index import lake_index, recent_subjects, shards
-from operations.table_export.rows import calls
+from operations.table_export.rows import call_reader
 from operations.table_export.specs import EVENTS, FACTS
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
@@ -46,9 +46,11 @@ PROBLEMS_OF_LAKE = """(
     UNION ALL BY NAME SELECT reason AS problem, * FROM unjoined WHERE reason <> 'duplicate'
     UNION ALL BY NAME SELECT 'variation_mismatch' AS problem, * FROM events WHERE mismatched
 )"""
-DAILY_TABLES = ("events_once", "requests", "facts", "record_problems")
+SPEND = "SELECT sum(values['estimatedCost']) FROM events_once"
+DAILY_TABLES = ("events_once", "requests", "model_calls", "facts", "record_problems")
 OTHER_ROWS = (
     "SELECT requests::TEXT FROM requests ORDER BY 1",
+    "SELECT model_calls::TEXT FROM model_calls ORDER BY 1",
     FACT_ROWS,
     "SELECT record_problems::TEXT FROM record_problems ORDER BY 1",
     "SELECT units::TEXT FROM units ORDER BY 1",
@@ -97,6 +99,7 @@ class History:
                 name = f"call {number} {attempt}"
                 play.expose(day, unit, self.users[unit], eventId=name, failed=chance.random() < 0.3, **key)
                 identity = chance.choice([{"eventId": f"{name}.call"}, {"eventId": f"{name}#ai_model_call"}, {}])
+                identity |= chance.choice([key, {}, {"evidence.calls": [{"estimatedCost": 1}, {"model": "mini"}]}])
                 cost = {"event": "ai_model_call", "latencyMs": 2500, "estimatedCost": chance.randrange(100), **identity}
                 self.payments.append((day + chance.choice([2.5, 3000, 9000]) / 86400, unit, self.users[unit], cost))
                 play.send("outcomes", *self.payments[-1][:3], **cost)
@@ -108,7 +111,7 @@ class History:
             day = max(play.now + chance.uniform(-0.2, 0.05), 0)
             name = f"job {len(self.payments)}"
             play.expose(day, unit, self.users[unit], eventId=name, failed=chance.random() < 0.5, **{key: "long"})
-            identity = chance.choice([{"eventId": f"{name}.call"}, {}])
+            identity = chance.choice([{"eventId": f"{name}.call"}, {key: "long"}, {}])
             cost = {"event": "ai_model_call", "latencyMs": 2500, "estimatedCost": chance.randrange(100), **identity}
             self.payments.append((day + chance.choice([2.5, 3000, 12000]) / 86400, unit, self.users[unit], cost))
             play.send("outcomes", *self.payments[-1][:3], **cost)
@@ -201,6 +204,7 @@ def assert_equal_to_views(kept, step):
         problems = tables.sql(PROBLEMS.format("record_problems")).fetchall()
         assert problems == lake.sql(PROBLEMS.format(PROBLEMS_OF_LAKE)).fetchall(), step
         assert tables.sql(REQUEST_ROWS).fetchall() == requests_of_kernel(play), step
+        assert tables.sql("SELECT sum(cost) FROM model_calls").fetchall() == lake.sql(SPEND).fetchall(), step
         assert tables.sql("SELECT count(*) FROM events_once WHERE dt <> event_time::DATE").fetchall() == [(0,)]
 
 
@@ -220,7 +224,7 @@ def test_daily_tables_equal_the_views_at_both_speeds(tmp_path, seed, has_time, m
     monkeypatch.setattr(lake_index, "SWEEP_INTERVAL", 0)
     monkeypatch.setattr(lake_index, "SWEEP_PAUSE_FACTOR", 0)
     monkeypatch.setattr(backlog, "RECORDS_PER_QUERY", 40)
-    monkeypatch.setattr(calls, "RECORDS_PER_SHARE", 25)
+    monkeypatch.setattr(call_reader, "RECORDS_PER_SHARE", 25)
     monkeypatch.setattr(shards, "RECORDS_PER_COMPARISON", 50)
     history = History(tmp_path / "lake", seed)
     kept = Exported(history.play, tmp_path / "kept", ("parquet", "delta")[seed % 2])

@@ -107,8 +107,10 @@ def test_the_questions(tmp_path, monkeypatch):
                     for row in answer.select(", ".join(f"{column}::TEXT" for column in rounded)).order("ALL").fetchall()
                 ]
 
-    by_model, p95, thumbs, hits, one_user, marks, mismatched, rejected, *of_the_test = answers()
+    by_model, causes, unpriced, p95, thumbs, hits, one_user, marks, mismatched, rejected, *of_the_test = answers()
     assert by_model == [["gpt-4.1", "0.3", "0.0"], ["gpt-4o", "1.0", str(round(4 / 55, 6))]]
+    assert causes == [["gpt-4o", "TimeoutError", "4"]]
+    assert unpriced == [["gpt-4.1", "0.0"], ["gpt-4o", "0.0"]]
     assert p95 == [["v1", "1", str(float(latency))]]
     assert thumbs == [["gpt-4.1", "30", "0.666667"], ["gpt-4o", "50", "1.0"]]
     assert hits == [["gpt-4.1", "unsafe", "30", "10"], ["gpt-4o", "unsafe", "50", "0"]]

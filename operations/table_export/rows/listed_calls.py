@@ -1,0 +1,77 @@
+"""Divides attempts into model calls. An attempt is one call, unless its outcomes list their calls. Pure."""
+
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.json
+
+from sinks.formats.arrays import Integers, as_array, is_run_start
+from unit_metrics.kernel.arrays import Floats
+
+_FIELDS: Final = {
+    "model": ("reported_model", pa.string()),
+    "helper": ("is_helper", pa.bool_()),
+    "ending": ("ending", pa.string()),
+    "errorType": ("error_type", pa.string()),
+    "latencyMs": ("latency_ms", pa.float64()),
+    "inputTokens": ("input_tokens", pa.float64()),
+    "cachedInputTokens": ("cached_input_tokens", pa.float64()),
+    "outputTokens": ("output_tokens", pa.float64()),
+    "estimatedCost": ("cost", pa.float64()),
+}
+"""The column and the type of each key of a `ListedCall`."""
+
+CALL_SCHEMA: Final = pa.schema([*_FIELDS.values(), ("failed", pa.bool_())])
+"""What distinguishes the calls of one attempt."""
+
+_LINE: Final = pa.schema({"calls": pa.list_(pa.struct({key: kind for key, (_, kind) in _FIELDS.items()}))})
+_BLOCK_BYTES: Final = 4 * 2**20  # above the longest list
+_ROUNDING: Final = 1e-9
+
+
+def count_listed(lists: pa.ChunkedArray) -> Floats:
+    """Return the length of each list; NaN for null."""
+    counts = np.full(len(lists), np.nan)
+    if lists.null_count < len(lists):
+        counts[np.asarray(lists.is_valid())] = pc.list_value_length(_parse(lists.drop_null()))
+    return counts
+
+
+def read_listed(lists: pa.ChunkedArray, totals: Floats) -> tuple[Integers, pa.Table]:
+    """Return the calls in some lists, and the number of each call's list. `totals` are their outcomes' costs, or NaN.
+
+    A total counts, also if its list adds up to another amount, as after a correction. The difference goes to the last
+    call that is unpriced but did not fail, or else to the last call.
+    """
+    parsed = _parse(lists)
+    number = pc.list_parent_indices(parsed).to_numpy()
+    calls = parsed.flatten()
+    columns = {name: calls.field(key) for key, (name, _) in _FIELDS.items()}
+    ending = columns["ending"].fill_null("answered")
+    failed = pc.is_in(ending, pa.array(["failed", "empty"]))  # as the clients mark an exposure
+
+    cost = columns["cost"].to_numpy(zero_copy_only=False, writable=True)
+    difference = (totals - np.bincount(number, np.nan_to_num(cost), len(totals)))[number]
+    rows = np.flatnonzero(np.abs(difference) > _ROUNDING)
+    is_unpriced = np.isnan(cost[rows]) & ~np.asarray(failed)[rows]
+    rows = rows[np.lexsort([-rows, ~is_unpriced, number[rows]])]
+    rows = rows[is_run_start(number[rows])]
+    cost[rows] = np.nan_to_num(cost[rows]) + difference[rows]
+
+    columns |= {"ending": ending, "failed": failed, "cost": pa.array(cost, from_pandas=True)}
+    return number, pa.table(columns | {"is_helper": pc.coalesce(columns["is_helper"], pa.scalar(value=False))})
+
+
+def _parse(lists: pa.ChunkedArray) -> pa.ListArray:
+    if not len(lists):
+        return pa.array([], _LINE.field("calls").type)
+    lines = as_array(pc.binary_join_element_wise('{"calls":', lists, "}\n", "")).cast(pa.large_string())
+    [text] = pc.binary_join(pa.LargeListArray.from_arrays([0, len(lines)], lines), pa.scalar("", pa.large_string()))
+    table = pyarrow.json.read_json(
+        pa.BufferReader(text.as_buffer()),
+        pyarrow.json.ReadOptions(use_threads=False, block_size=_BLOCK_BYTES),
+        pyarrow.json.ParseOptions(explicit_schema=_LINE, unexpected_field_behavior="ignore"),
+    )
+    return as_array(table["calls"])
