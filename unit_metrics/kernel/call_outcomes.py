@@ -176,11 +176,13 @@ def read_outcome_columns(
     cost = events.numbers(COST_FIELD)
     describes_call = (preference == OutcomePreference.CALL_EVENT) | (faults > 0) | ~np.isnan(latency) | ~np.isnan(cost)
     call_id, is_from_client = hash_call_ids(events.rows["event_id"], events.names, events.is_outcome, hash_ids)
+    is_call_outcome = events.is_outcome & describes_call
+    request_ids = hash_ids(events.rows["user_request_id"]).astype(np.int64)
     return {
         "call_id": call_id,
         "is_from_client": is_from_client,
-        "request_key": named_requests(hash_ids(events.rows["user_request_id"]).astype(np.int64)),
-        "preference": preference * (events.is_outcome & describes_call),
+        "request_key": named_requests(request_ids * is_call_outcome),
+        "preference": preference * is_call_outcome,
         "faults": faults,
         "latency": latency.copy(),  # a view would keep all fields in memory
         "cost": cost.copy(),
