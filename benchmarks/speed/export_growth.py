@@ -87,7 +87,7 @@ def _time_requests(events: int) -> Iterator[float]:
 
         for _ in range(3):
             began = time.process_time()
-            reader = CallReader(lambda _: (scratch / "events").read_bytes(), rules, np.empty(0, np.uint64))
+            reader = CallReader(lambda _: (scratch / "events").read_bytes(), rules)
             calls = reader.read([_HOUR], [], events * 6 // 7, scratch)
             for spec, batches in call_tables(calls, [_HOUR], rules, scratch):
                 with divide_by_hour(spec, batches, scratch) as rows_of:

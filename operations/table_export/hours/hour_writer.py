@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from itertools import groupby
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from operations.table_export.hours.backlog import Backlog, queue_hours
 from operations.table_export.hours.hour_plan import Damage, HourPlan, hours_to_read, is_current
 from operations.table_export.hours.tables import EVENTS_TABLE, FromCalls, FromLake, HourlyTable
 from operations.table_export.index.lake_index import StartTimer
+from operations.table_export.index.record_hashes import find_overused
 from operations.table_export.rows.call_reader import CallReader, Shares, UnreadableHour
 from operations.table_export.rows.call_tables import call_tables
 from operations.table_export.rows.calls import CallPiece
@@ -179,7 +180,8 @@ class HourWriter:
             return content
 
         known = self.plan.known
-        reader = CallReader(read_hour, known.rules, self.plan.overused)
+        overused = self.plan.overused
+        reader = CallReader(read_hour, known.rules, partial(find_overused, overused) if len(overused) else None)
         records = sum(known.counts(table.part).get(hour, 0) for hour in hours)
         return reader.read(hours, self._hours_to_read(table, hours), records, scratch), not outdated
 

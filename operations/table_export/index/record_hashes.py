@@ -178,6 +178,11 @@ def naming_subjects(calls: CallRecords) -> Hashes:
     return SubjectKind.NAMED.subjects(calls.unit, calls.named_request)
 
 
+def find_overused(overused: Hashes, calls: CallRecords) -> tuple[Booleans, Booleans]:
+    """Return which events have a subject `REQUEST` among these, and which a subject `NAMED`."""
+    return np.isin(request_subjects(calls), overused), np.isin(naming_subjects(calls), overused)
+
+
 def with_event_columns(rows: pa.RecordBatch) -> pa.RecordBatch:
     """Return rows of a table with the columns of a segment: maps are lists of entries, and absent columns are null."""
     stored = {*rows.column_names}

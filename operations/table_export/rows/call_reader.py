@@ -17,13 +17,12 @@ from contracts.flags import ROUTE_COLUMNS
 from contracts.metrics.request_fields import ABANDONED_FIELD
 from contracts.times import format_time
 from contracts.wire.markers import VERSION_MARKER
-from operations.table_export.index.record_hashes import Hashes, naming_subjects, request_subjects
 from operations.table_export.rows.call_rows import TEXTS
 from operations.table_export.rows.calls import CallPiece, Outcomes
 from operations.table_export.rows.request_rows import COPIED
 from operations.table_export.rows.request_rules import NUMBERS, CallRecords, Reports, RequestRules, Trait
 from operations.table_export.specs import EVENTS
-from sinks.formats.arrays import Integers, to_microseconds
+from sinks.formats.arrays import Booleans, Integers, to_microseconds
 from sinks.storage.temporary import translate_temporary_file_errors
 from unit_metrics.kernel.arrays import hash_texts
 from unit_metrics.kernel.call_outcomes import OutcomePreference, read_outcome_columns
@@ -85,8 +84,8 @@ class CallReader:
 
     read_hour: Callable[[int], bytes | None]
     rules: Mapping[str, RequestRules]
-    overused: Hashes
-    """The subjects of the request IDs and traces that are in too many hours to link them."""
+    find_overused: Callable[[CallRecords], tuple[Booleans, Booleans]] | None = None
+    """Says which events' `request_key`, and which events' `named_request`, is in too many hours to link them."""
 
     def read(self, hours: Collection[int], context: Collection[int], records: int, scratch: Path) -> Shares[CallPiece]:
         """Read the calls of some hours, which have this many records, and divide them by their units.
@@ -137,10 +136,10 @@ class CallReader:
         events: dict[str, Any] = {"time": time, "unit": calls.unit, "variation": variation}
 
         request_key, named_request = calls.request_key, calls.named_request
-        if len(self.overused):  # such attempts are one request only within an hour, and such outcomes name no request
-            is_overused = np.isin(request_subjects(calls), self.overused)
+        if self.find_overused:  # such attempts are one request only within an hour, and such outcomes name no request
+            is_overused, names_overused = self.find_overused(calls)
             request_key = np.where(is_overused, keys_of_parts(request_key, time // HOUR), request_key)
-            named_request = np.where(np.isin(naming_subjects(calls), self.overused), NO_KEY, named_request)
+            named_request = np.where(names_overused, NO_KEY, named_request)
         attempts = Attempts(
             **events,
             arrival=time,

@@ -76,6 +76,8 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table
     version, variation = (DictionaryColumn.encode(merged[name]) for name in ("contract_version", "variation"))
     naming = version.zip_with(variation).take(attempt)
     reported = DictionaryColumn.encode(calls["reported_model"])
+    is_unanswered = is_set(calls["failed"]) | is_set(pc.equal(calls["ending"], "cancelled"))
+    marks = DictionaryColumn.encode(pa.array(is_unanswered * CallMark.UNANSWERED.value))
     shared = merged.select([*_IDS, "variations", "attributes"])
     if len(attempt) != len(merged) or not is_run_start(attempt).all():
         shared = shared.take(attempt)
@@ -83,7 +85,7 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table
     columns = {name: table[name] for table in (shared, calls) for name in table.column_names} | {
         "called_at": pa.array(merged["time"].to_numpy()[attempt], TIMESTAMP),
         "step": np.arange(len(attempt)) - first_call + 1,
-        "model": naming.zip_with(reported).map_to_strings(partial(_name_model, rules)),
+        "model": naming.zip_with(reported, marks).map_to_strings(partial(_name_model, rules)),
         "reported_model": reported.map_to_strings(lambda name: None if name == UNNAMED else name),
         **{name: as_counts(calls[name].to_numpy()) for name in TOKEN_COLUMNS},
     }
@@ -190,6 +192,6 @@ def _divide(attempts: pa.Table) -> tuple[Integers, pa.Table]:
 
 
 def _name_model(
-    rules: Mapping[str, RequestRules], version: str | None, variation: str, model: str | None
+    rules: Mapping[str, RequestRules], version: str | None, variation: str, model: str | None, marks: int = 0
 ) -> str | None:
-    return rules[version or NO_FLAG].model_name(variation, model)
+    return rules[version or NO_FLAG].model_name(variation, model, marks)

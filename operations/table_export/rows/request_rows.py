@@ -44,6 +44,7 @@ def request_rows(calls: Calls) -> pa.Table:
     rules = DictionaryColumn(version.codes, [calls.rules[name] for name in version.values])
     has_drifted = rules.zip_with(variation, model, *route).where(RequestRules.has_drifted)
     final = rules.zip_with(variation, model).take(requests.last_attempt)
+    final_marks = DictionaryColumn.encode(pa.array(attempts.marks[requests.last_attempt].astype(np.int64)))
 
     is_abandoned = calls.by_attempt.any(outcomes.is_abandoned)[requests.last_attempt] & requests.is_usable
     first_token = calls.by_attempt.max(outcomes.time_to_first_token, ~np.isnan(outcomes.time_to_first_token))
@@ -54,7 +55,7 @@ def request_rows(calls: Calls) -> pa.Table:
         "experiment_key": final.map_to_strings(lambda rules, *_: rules.experiment_key),
         "requested_at": pa.array(requests.first_start, TIMESTAMP),
         "planned_model": final.map_to_strings(RequestRules.planned_model),
-        "model": final.map_to_strings(RequestRules.model_name),
+        "model": final.zip_with(final_marks).map_to_strings(RequestRules.model_name),
         "ending": pa.array(_ENDINGS).take(np.where(is_abandoned, len(Ending), requests.ending)),
         "failed": requests.failed,
         "cancelled": requests.cancelled,

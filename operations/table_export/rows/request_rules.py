@@ -162,13 +162,14 @@ class RequestRules:
         routes = self.planned.get(variation, [Route()])
         return next((route for route in routes if model and route.accepts_model(model)), routes[0]).model_route
 
-    def model_name(self, variation: str, model: str | None) -> str | None:
+    def model_name(self, variation: str, model: str | None, marks: int = 0) -> str | None:
         """Return the flag file's name for the very model that ran, or else the reported name without its date.
 
-        So `gpt-4.1-2025-04-14` is `gpt-4.1`, unless the flag file pins that date. A router's name stands for no model.
+        So `gpt-4.1-2025-04-14` is `gpt-4.1`, unless the flag file pins that date. A call without an answer
+        reports the planned name, which may be a router's; `marks` are its `CallMark`s.
         """
         own = self.planned.get(variation, [Route()])
-        if model is None or model == UNNAMED:
+        if model is None or model == UNNAMED or (marks & CallMark.UNANSWERED and model == own[0].model_route):
             return _first_real_model(own[0])
 
         routes = (*own, *(route for routes in self.planned.values() for route in routes))

@@ -147,6 +147,8 @@ def test_the_model_is_the_one_that_ran_and_pinned_dates_stay_apart(tmp_path):
     for number, reported in enumerate(names):
         for flag in ("route", "tone"):
             service.attempt(1 + number * SECOND, reported, flag=flag, modelRoute=reported)
+    service.attempt(2, "router", modelRoute="router", failed=True)
+    names["router"] = "gpt-5"
     assert dict(service.ask("SELECT user_request_id, model FROM model_calls")) == names
     assert dict(service.ask("SELECT user_request_id, model FROM requests WHERE planned_model = 'router'")) == names
 
