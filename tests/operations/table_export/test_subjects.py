@@ -17,7 +17,8 @@ FIRST_HOUR = 2**15 - 8  # keys have only 15 bits of an hour; this is the start o
 
 def random_records(chance, count, first_hour):
     units = chance.integers(1, 9, count)
-    columns = [kind.subjects(units, chance.integers(0, 12, count)) for kind in [*SubjectKind][1:]]
+    kinds = SubjectKind.COPY, SubjectKind.CALL, SubjectKind.REQUEST, SubjectKind.NAMED
+    columns = [kind.subjects(units, chance.integers(0, 12, count)) for kind in kinds]
     columns[0] |= (columns[0] > 0) & (chance.random(count) < 0.5)  # these cannot link
     return Records(
         hour=chance.integers(first_hour, first_hour + 48, count, np.uint32),
@@ -62,7 +63,7 @@ def test_rounds_find_the_links_of_a_scan_through_deletions_and_new_days(seed, mo
 def test_a_round_reads_only_the_hours_that_have_changed_or_get_a_link():
     recent, reads = RecentSubjects(), set()
     numbers = np.arange(1, 25)
-    subjects = np.zeros((24, 3), np.uint64)
+    subjects = np.zeros((24, 4), np.uint64)
     subjects[:, 0] = SubjectKind.COPY.subjects(numbers, numbers)
     records = Records(np.arange(24, dtype=np.uint32), numbers.astype(np.uint32), subjects, np.zeros(24, np.uint32))
 
