@@ -32,7 +32,7 @@ from pipeline.decode.validator import RecordValidator
 from pipeline.flags.directory import read_flag_files
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import read_ranges
-from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
+from pipeline.runtime.kafka.topics import await_brokers, offsets_of, read_metadata
 from pipeline.runtime.settings import Settings
 from readout.observe.data_quality.relay import may_affect_flag
 from sinks.storage import open_storage
@@ -138,7 +138,7 @@ def _read_newest(settings: Settings, name: str, count: int) -> list[Message]:
     admin = await_brokers(settings.librdkafka())
     topic = offsets_of(admin, [name]).get(name)
     if topic is None:
-        similar_names = get_close_matches(name, admin.list_topics(timeout=TIMEOUT_S).topics, n=1)
+        similar_names = get_close_matches(name, read_metadata(admin).topics, n=1)
         fix = (
             f"did you mean {similar_names[0]}?"
             if similar_names

@@ -17,6 +17,7 @@ from confluent_kafka import KafkaError as Code
 from confluent_kafka.admin import (
     AclOperation,
     AdminClient,
+    ClusterMetadata,
     ConfigResource,
     NewPartitions,
     NewTopic,
@@ -347,8 +348,18 @@ def _check(settings: Settings, contracts: Iterable[Contract], others: Sequence[s
         _describe(client, [*names, *others]),
         _required_retention_ms(settings, contracts),
         others=others,
-        brokers=len(client.list_topics(timeout=TIMEOUT_S).brokers),
+        brokers=len(read_metadata(client).brokers),
     )
+
+
+def read_metadata(client: AdminClient) -> ClusterMetadata:
+    """Return the brokers and topics of the cluster. Raises KafkaUnavailable."""
+    try:
+        return client.list_topics(timeout=TIMEOUT_S)
+    except KafkaException as error:
+        raise KafkaUnavailable(
+            f"cannot list the topics: {error.args[0].str()}; check that the brokers are up"
+        ) from None
 
 
 def describe_topics(settings: Settings) -> dict[str, TopicDescription]:

@@ -2,10 +2,16 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
+from confluent_kafka import KafkaError, KafkaException
 
+from contracts.flags import ContractBook
+from pipeline.checks.topic_watch import TopicSettingsWatch
+from pipeline.runtime.kafka import topics
 from pipeline.runtime.kafka.topic_checks import ENVELOPE_BYTES, TopicDescription, TopicProblem, topic_problems
+from pipeline.runtime.settings import Settings
 
 SOURCES = ("exposures", "outcomes", "guardrails")
 HOUR_MS = 3_600_000
@@ -136,3 +142,15 @@ def test_problems_are_sorted_by_severity() -> None:
     topics = configured("exposures", {"retention.bytes": "1000"})
     del topics["guardrails.dlq"]
     assert summary(topic_problems(SOURCES, topics, NEEDED_MS)) == [("error", "guardrails.dlq"), ("note", "exposures")]
+
+
+def test_a_broker_that_goes_away_during_the_check_does_not_stop_the_worker(monkeypatch) -> None:
+    def list_topics(**_):
+        raise KafkaException(KafkaError(KafkaError._TRANSPORT))  # noqa: SLF001
+
+    monkeypatch.setattr(topics, "await_brokers", lambda _: SimpleNamespace(list_topics=list_topics))
+    monkeypatch.setattr(topics, "_describe", lambda *_: {})
+    watch = TopicSettingsWatch(Settings(bootstrap_servers="unused:1"))
+    watch.problems = earlier = [TopicProblem("error", "outcomes", "is compacted", "delete instead", "cleanup.policy")]
+    watch.refresh(ContractBook([]))
+    assert watch.problems == earlier
