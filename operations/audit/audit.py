@@ -158,7 +158,7 @@ class _PartitionAuditor:
         report.leave_out("files", len(unread_files))
         report.leave_out("facts", sum(file.rows for file in unread_files if file.table == "facts"))
         offsets = self._store_manifest(manifest, scope, tables, report)
-        releases = store_files(self.storage, manifest, scope.files, tables, report)
+        store_files(self.storage, manifest, scope.files, tables, report)
         contracts = self._load_contracts(manifest, report)
         tables.add("named_fields", [(name,) for name in self.named_fields])
 
@@ -181,7 +181,7 @@ class _PartitionAuditor:
         if self.earlier_units is None:
             report.mark_incomplete("files of earlier generations cannot be read", *UNIT_CHECKS)
         elif len(contracts) == len(manifest.contracts):
-            history = PastCloses(manifest, past_closes, contracts, scope, releases)
+            history = PastCloses(manifest, past_closes, contracts, scope)
             begin_step = partial(self._begin_step, f"{place}: joining units")
             compare_units(tables, history, start_offsets, begin_step, report)
         else:

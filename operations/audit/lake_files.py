@@ -28,12 +28,8 @@ class FilesMoved(Exception):
 
 def store_files(
     storage: Storage, manifest: Manifest, files: Iterable[FileRef], tables: ScratchTables, report: AuditReport
-) -> dict[int, str]:
-    """Check each file's size, checksum and columns, and copy the rows of tables and segments to `tables`.
-
-    Returns the release that wrote each checkpoint with a file of facts. A compaction loses that of its inputs.
-    """
-    releases = {}
+) -> None:
+    """Check each file's size, checksum and columns, and copy the rows of tables and segments to `tables`."""
     schemas = {**TABLES, "segments": SEGMENT, "residue": RESIDUE}
     files_with_table: list[tuple[str, StoredFile]] = [(file.table, file) for file in files]
     files_with_table += [("segments", file) for file in manifest.segments]
@@ -49,14 +45,9 @@ def store_files(
             report.add_fault("files", "with other columns", file.name)
         elif table in TABLES:
             tables.add_file(table, file.name.rpartition("/")[2], data)
-            if table == "facts":
-                origin = pq.read_metadata(BytesIO(data)).metadata or {}
-                if origin.get(b"evidence.partition") == b"%d" % manifest.partition:
-                    releases[int(origin[b"evidence.seq"])] = origin[b"evidence.pipeline_version"].decode()
         elif table == "segments":
             for events in open_segment(file, pa.BufferReader(data)).tables(EVENT.names):
                 tables.add_table(table, events)
-    return releases
 
 
 def read_intact(storage: Storage, manifest: Manifest, file: StoredFile) -> bytes | None:

@@ -104,6 +104,8 @@ class AuditReport:
         self.since = since
         self.left_out = dict.fromkeys(("offsets", "files", "facts"), 0)
         """How many of each are not audited, because they are before `since`."""
+        self.older_facts = 0
+        """How many facts are not computed again, because an earlier version has read records of their units."""
         self.partitions: list[int] = []
         self.kept_since: dict[str, Instant] = {}
         """For events and facts: the time before which retention has deleted them."""
@@ -164,6 +166,9 @@ class AuditReport:
             offsets, files, facts = (_describe_count(count, items) for items, count in self.left_out.items())
             yield f"left out by --since: {facts} with their events; {offsets} and {files} were not read"
             scope = f" since {format_time(self.since)}{scope and ' and'}{scope}"
+        if self.older_facts:
+            facts = _describe_count(self.older_facts, "facts")
+            yield f"not computed again: {facts} with records from before the last upgrade"
         if wrong := [check.name for check in self.checks if check.wrong]:
             yield f"verdict: wrong: {', '.join(wrong)}"
         elif undone := [check.name for check in self.checks if check.obstacles]:
@@ -177,6 +182,7 @@ class AuditReport:
         kept_since = {table: format_time(since) for table, since in self.kept_since.items()}
         about = {"lake_id": self.lake_id, "partitions": self.partitions, "clean": self.clean}
         about |= {"since": None if self.since is None else format_time(self.since), "left_out": self.left_out}
+        about["older_facts"] = self.older_facts
         return {**about, "kept_since": kept_since, "gaps": [*map(dict, self.gaps)], "checks": checks}
 
 

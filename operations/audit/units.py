@@ -4,7 +4,7 @@ import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
-from itertools import groupby, pairwise
+from itertools import chain, groupby, pairwise
 from operator import itemgetter
 from sys import intern
 from typing import Any, Final
@@ -13,12 +13,9 @@ import pyarrow as pa
 
 from contracts.flags import Contract
 from contracts.times import format_time
-from contracts.wire.markers import VERSION_MARKER
-from operations.audit import legacy_results
 from operations.audit.events import AuditedEvent
 from operations.audit.join import (
     AuditedWindow,
-    DecidedRows,
     FlagClose,
     InheritedProgress,
     TrustedCloses,
@@ -73,10 +70,7 @@ class PastCloses:
         closes: Sequence[Close],
         contracts: Mapping[str, Contract],
         scope: AuditScope,
-        releases: Mapping[int, str],
     ) -> None:
-        """`releases` has the release that wrote a checkpoint, if that is known."""
-        self.releases = releases
         self.contracts = contracts
         self.partition = manifest.partition
         self.scope = scope
@@ -84,6 +78,16 @@ class PastCloses:
         self._closes = closes
         names = [topic.name for topic in manifest.topics.values()]
         self._next_offsets = {name: [close.next_offsets.get(name, 0) for close in closes] for name in names}
+        self.older_offsets = manifest.older_offsets
+        """The records below these offsets were read by earlier rules."""
+        older_closes = min((self.arrival(name, offset) for name, offset in self.older_offsets.items()), default=0)
+        self.trusted_closes = max(scope.trusted_closes, older_closes)
+        """How many of the first closes are not repeated: those before `--since`, or with only such records."""
+        self.has_older_closes = older_closes > scope.trusted_closes
+
+    @property
+    def trusts_facts(self) -> bool:
+        return self.scope.since is not None or self.trusted_closes > 0
 
     def arrival(self, topic: str, offset: int) -> int:
         """Return the index of the first close that had read the offset, or the number of closes if none has."""
@@ -91,7 +95,7 @@ class PastCloses:
 
     def trusted_facts_sql(self) -> str:
         """Return the condition for the facts that are not computed again."""
-        count = self.scope.trusted_closes
+        count = self.trusted_closes
         conditions = [f"checkpoint <= {self._closes[count - 1].seq if count else -1}"]
         if self.scope.since is not None and count < len(self._closes):
             close = self._closes[count]
@@ -151,11 +155,11 @@ def compare_units(
     """Join the events of each unit, and compare the result with the tables and segments.
 
     `start_offsets` are the offsets from which the topics were read. A unit is left out if the lake has earlier records
-    of it, or if some of its rows were removed. `begin_step` takes the number of records, and returns a function that
-    counts them for the progress.
+    of it, if an earlier version read records that were still open at the upgrade, or if some of its rows were removed.
+    `begin_step` takes the number of records, and returns a function that counts them for the progress.
     """
     partition = history.partition
-    queries = _QUERIES if history.scope.since is None else _queries_without(history.trusted_facts_sql())
+    queries = _queries_without(history.trusted_facts_sql()) if history.trusts_facts else _QUERIES
     [(record_count,)] = tables.query(f"SELECT count(*) FROM ({queries['records']})")  # noqa: S608 - our own query
     advance = begin_step(record_count)
     for flag_key, units in groupby(_read_units(tables, queries), key=itemgetter(0)):
@@ -164,18 +168,22 @@ def compare_units(
         for _, unit_rows in units:
             advance(len(unit_rows["records"]))
             trusted = _take_trusted_rows(unit_rows, history, closes, start_offsets)
-            report.leave_out("facts", len(trusted.windows) + len(trusted.next_windows))
+            trusted_facts = len(trusted.windows) + len(trusted.next_windows)
+            if history.has_older_closes:
+                report.older_facts += trusted_facts
+            else:
+                report.leave_out("facts", trusted_facts)
+
             stored_versions = _stored_versions(unit_rows)
+            positions = chain(stored_versions, ((event.topic, event.offset) for event in unit_rows["records"]))
+            if any(offset < history.older_offsets.get(topic, 0) for topic, offset in positions):
+                report.older_facts += len(unit_rows["facts"])
+                continue
             has_unread_records = any(offset < start_offsets.get(topic, 0) for topic, offset in stored_versions)
             if unit_rows["removed_units"] or has_unread_records:
                 report.count("facts", "units left out")
                 continue
 
-            legacy_results.allow_numbers(unit_rows)
-            legacy_results.allow_ignored_numbers(unit_rows)
-            legacy_results.allow_plain_numeric_ids(unit_rows)
-            legacy_results.allow_plain_checksums(unit_rows)
-            legacy_results.allow_ignored_request_ids(unit_rows)
             joined, still_open = join(
                 history.arrivals(unit_rows.pop("records"), stored_versions),
                 closes,
@@ -183,7 +191,11 @@ def compare_units(
                 partition,
                 trusted,
             )
-            _allow_known_differences(joined, unit_rows, history, have_windows_grown=have_windows_grown)
+            # Before the windows were made longer, the worker may have discarded its record of a closed window, and so
+            # have given an unjoined event another reason than the audit does.
+            if have_windows_grown:
+                joined.unjoined = _as_outside_window(joined.unjoined)
+                unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
 
             for table in _KEYS:
                 expected = history.retained_rows(flag_key, table, getattr(joined, table))
@@ -210,8 +222,8 @@ def _take_trusted_rows(
     unit_rows: dict[str, Any], history: PastCloses, closes: Sequence[FlagClose], start_offsets: Mapping[str, int]
 ) -> TrustedCloses:
     """Remove a unit's unjoined events whose fate is trusted, and return the windows of its trusted facts."""
-    count = history.scope.trusted_closes
-    if history.scope.since is None:
+    count = history.trusted_closes
+    if not history.trusts_facts:
         return TrustedCloses(count, ())
 
     windows: list[AuditedWindow] = []
@@ -245,22 +257,6 @@ def _stored_versions(unit_rows: Mapping[str, Any]) -> dict[tuple[str, int], str]
         for table in ("events", "unjoined", "segments")
         for row in unit_rows[table]
     }
-
-
-def _allow_known_differences(
-    joined: DecidedRows, unit_rows: dict[str, Any], history: PastCloses, *, have_windows_grown: bool
-) -> None:
-    """Change a unit's expected and stored rows in place, so that differences that are no faults disappear."""
-    contracts = history.contracts
-    # The fact windows were made longer. By then the worker may have discarded its record of a closed window,
-    # and so have given an unjoined event another reason than the audit does.
-    if have_windows_grown:
-        joined.unjoined = _as_outside_window(joined.unjoined)
-        unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
-    legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], contracts)
-    legacy_results.allow_wrong_state(joined.facts, unit_rows["facts"], contracts)
-    legacy_results.allow_missing_marks(joined.facts, unit_rows["facts"])
-    legacy_results.allow_metrics(joined.facts, joined.events, unit_rows["facts"], contracts, history.releases)
 
 
 def _as_outside_window(unjoined: RowList) -> PackedRows:
@@ -338,21 +334,10 @@ def _compare_rows(
 def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
     """Describe each column in which a stored row differs from the expected row.
 
-    Rounding errors, pseudonyms of forgotten IDs, and known differences of earlier versions are ignored.
+    Rounding errors and the pseudonyms of forgotten IDs are ignored.
     """
     for name, expected in expected_row.items():
         actual = row[name]
-        if name in {"trace_id", "settings", "error_type", "listed_calls"} and actual is None:
-            continue  # earlier versions ignored the field
-        if name == "is_dead_letter" and actual is None:  # before lake format 7
-            continue
-        if name == "is_dead_letter" and row["reason"] == "late" and VERSION_MARKER in row["values"]:
-            continue  # up to version 0.10.0, a late correction was a dead letter
-        is_of_old_format = "checksum" in row and row["checksum"] is None
-        if is_of_old_format and actual in (None, {}):  # lake formats 1 and 2 have fewer columns
-            continue
-        if name == "values" and actual and "traceId" in actual:  # earlier versions read a numeric trace ID as a value
-            actual = {field: value for field, value in actual.items() if field != "traceId"}
         if name == "value" and is_rewritten_record(actual, expected_row):
             continue
         is_right = are_equal_metrics(actual, expected) if name == "metrics" else actual == expected

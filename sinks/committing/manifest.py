@@ -288,6 +288,8 @@ class Manifest(_Part):
 
     Lake format 1 did not accept such events, and these windows may have been closed under that format.
     """
+    upgraded_at: dict[str, NonNegativeInt] = {}
+    """By topic: the records below this offset were read under an earlier format, whose rules may have differed."""
     segments: tuple[SegmentRef, ...] = ()
     residue: tuple[ResidueRef, ...] = ()
     files: tuple[FileRef, ...] = ()
@@ -319,6 +321,13 @@ class Manifest(_Part):
     def is_local(self) -> bool:
         """Whether imports have written the partition without Kafka. No worker owns it then."""
         return {topic.topic_id for topic in self.topics.values()} == {LOCAL_TOPIC_ID}
+
+    @property
+    def older_offsets(self) -> dict[str, int]:
+        """`upgraded_at`, also for a partition that no worker has upgraded yet."""
+        if self.schema_version == SCHEMA_VERSION:
+            return self.upgraded_at
+        return {topic.name: topic.next_offset for topic in self.topics.values()}
 
     @property
     def open_events(self) -> int:

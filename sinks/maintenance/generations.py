@@ -240,6 +240,7 @@ class GenerationChange:
             "closed_through": closed_through,
             "watermark": min(watermarks, default=None),
             "last_copy_time": max(copy_times, default=None),
+            "upgraded_at": {},
             "strict_through": max(source.strict_through for source in sources),
             "expired_before": max(old.expired_before for old in sealed),
             "gaps": (*manifest.gaps, *new_gaps),

@@ -7,7 +7,8 @@ since readers accept any mix of formats. Compactions later rewrite the table fil
 **To add a column**, append it as nullable to the schema of its table or of events. No other code is needed: files
 without it are read with nulls. Any other change needs a module like `sinks.formats.version_1`, which says what differed
 before. If the format was released, raise `SCHEMA_VERSION`, so that older workers refuse what they would lose;
-tests/stored_lakes/test_formats.py says when.
+tests/stored_lakes/test_formats.py says when. Also raise it if the same records give other rows, since the audit
+recomputes only what the current format has read.
 """
 
 from collections.abc import Callable, Sequence
@@ -65,4 +66,6 @@ def _upgrade_files(storage: Storage, base: Manifest, origin: FileOrigin, files: 
     if first_windows is None:
         with suppress(FileNotFoundError, DamagedFile):  # the worker does not need that file; the next owner tries again
             first_windows = read_first_windows(storage, files)
-    return NewFiles(origin, segments, residue, fields={"first_windows": first_windows})
+    return NewFiles(
+        origin, segments, residue, fields={"first_windows": first_windows, "upgraded_at": base.older_offsets}
+    )

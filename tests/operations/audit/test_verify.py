@@ -11,13 +11,13 @@ from contracts.errors import LakeError, SettingsError
 from contracts.events import MODELS
 from contracts.flags import load_contract
 from operations.audit.audit import audit
-from operations.audit.legacy_results import allow_missing_marks
 from operations.audit.report import CHECKS, TOPIC_CHECKS, AuditCheck, AuditReport
 from operations.audit.topics import AuditedTopics
 from sinks.committing.archives import MAX_INLINE_ENTRIES
 from sinks.committing.lineage import Lineage, open_lake
-from sinks.committing.manifest import Manifest
+from sinks.committing.manifest import SCHEMA_VERSION, Manifest
 from sinks.maintenance.rewriting import record_removal
+from sinks.maintenance.takeover import take_over
 from tests.support.lake.auditing import (
     audited,
     busy_lab,
@@ -540,33 +540,6 @@ def test_temporary_files_are_deleted(lab: Lab, tmp_path: Path, monkeypatch: pyte
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
-def test_control_before_the_first_state_may_have_the_mark_of_earlier_releases() -> None:
-    flag = FLAG + "  states: [{state: ab, from: 2026-06-07T05:00:00Z}]\n"
-    lab = Lab(contracts=(load_contract(flag, "route.yaml"),))
-    open_lake(lab.storage, lambda: "lake")
-    writer = lab.writer()
-    lab.publish("exposures", exposure("early", 1), exposure("in the test", 6))
-    lab.read_all(writer)
-    lab.checkpoint(writer, close=True, everything=True)
-    assert wrong(audited(lab)) == {}
-
-    marked = {"state": None, "flags": ["wrong_state"], "clean": False}
-    rewrite(lab, "facts", lambda rows: [row | marked for row in rows])
-    [example] = check_of(audited(lab), "facts").examples
-    assert "in the test" in example
-
-
-@pytest.mark.parametrize(
-    ("expected", "stored", "accepted"),
-    [(["new"], [], []), (["new"], ["new"], ["new"]), ([], ["new"], []), (["crossover"], [], ["crossover"])],
-)
-def test_a_fact_may_only_lack_a_mark_that_earlier_releases_did_not_have(expected, stored, accepted):
-    fact = {"flag_key": "route", "unit_id": "u1", "variation": "control", "window_start": 0, "flags": expected}
-    allow_missing_marks([fact], [fact | {"flags": stored}])
-    assert (fact["flags"], fact["clean"]) == (accepted, not accepted)
-
-
 def test_a_count_of_one_is_singular_in_text_only():
     check = AuditCheck("files")
     check.counts.update({"manifests": 1, "units left out": 1, "table files": 2})
@@ -592,54 +565,39 @@ def lab_with_steps(cost_field: str = "estimatedCost", **ids: str) -> Lab:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("field", "is_id_stored", "price", "is_right"),
-    [
-        ("userRequestId", True, 4, True),
-        ("userRequestId", True, 2, False),
-        ("userRequestId", False, 2, True),
-        ("traceId", False, 2, True),
-        ("traceId", False, 3, False),
-    ],
-)
-def test_only_a_fact_of_an_earlier_release_may_average_steps(field, is_id_stored, price, is_right) -> None:
-    lab = lab_with_steps(**{field: "r1"})
+@pytest.mark.parametrize(("price", "is_right"), [(4, True), (2, False)])
+def test_the_steps_of_a_request_are_summed(price, is_right) -> None:
+    lab = lab_with_steps(userRequestId="r1")
     rewrite(lab, "facts", lambda rows: [row | {"metrics": [("price", price)]} for row in rows])
-    if not is_id_stored:
-        rewrite(lab, "events", lambda rows: [row | {"user_request_id": None} for row in rows])
     assert wrong(audited(lab)) == ({} if is_right else {"facts": {"different": 1}})
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("metrics", "is_right"), [([("price", 4)], True), ([], True), ([("price", 2)], False)])
-def test_a_fact_of_an_earlier_release_may_lack_a_call_field_in_another_spelling(metrics, is_right) -> None:
-    lab = lab_with_steps("estimated_cost", userRequestId="r1")
-    rewrite(lab, "facts", lambda rows: [row | {"metrics": metrics} for row in rows])
-    assert wrong(audited(lab)) == ({} if is_right else {"facts": {"different": 1}})
+def test_after_an_upgrade_only_the_facts_of_todays_rules_are_computed_again() -> None:
+    def visit(hour, *units):
+        lab.publish("exposures", *(exposure(unit, hour) for unit in units))
+        lab.publish("outcomes", *(outcome(unit, hour) for unit in (*units, "stranger")))
+        lab.checkpoint(lab.reader(), close=True)
 
+    def mark(rows):
+        return [row | {"flags": ["route_drift"], "clean": False} for row in rows]
 
-@pytest.mark.slow
-def test_an_earlier_release_may_have_stored_a_numeric_id_only_as_a_value() -> None:
     lab = Lab()
     open_lake(lab.storage, lambda: "lake")
-    writer = lab.writer()
-    lab.publish("exposures", exposure("u1", 1))
-    lab.publish("outcomes", outcome("u1", 1, event_id=7))
-    lab.read_all(writer)
-    lab.checkpoint(writer, close=True, everything=True)
-    assert wrong(audited(lab)) == {}
+    visit(1, "regular", "gone")
+    visit(100, "open at the upgrade")
+    rewrite(lab, "facts", mark)
+    assert wrong(audited(lab)) == {"facts": {"different": 2}}
 
-    rewrite(lab, "events", lambda rows: [row | {"event_id": None} for row in rows])
-    assert wrong(audited(lab)) == {}
+    replace_manifest(lab.storage, newest(lab.storage).model_copy(update={"schema_version": SCHEMA_VERSION - 1}))
+    assert (wrong(report := audited(lab)), report.older_facts) == ({}, 2)
 
+    take_over(lab.storage, 0, version="new", clock=lambda: 0, new_id=lambda: "ab")
+    visit(200, "regular", "new")
+    visit(300, "last")
+    report = audited(lab)
+    assert (wrong(report), report.older_facts, check_of(report, "facts").counts["compared"]) == ({}, 3, 2)
+    assert "not computed again: 3 facts with records from before the last upgrade" in report.lines()
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("sent", "stored", "is_right"), [(0, "0", True), (7, "7", True), (78, "7", False)])
-def test_an_earlier_release_may_have_stored_a_plain_number_as_the_id(sent: int, stored: str, *, is_right: bool) -> None:
-    lab = Lab()
-    open_lake(lab.storage, lambda: "lake")
-    lab.publish("exposures", exposure("u1", 1, event_id=sent))
-    lab.checkpoint(lab.reader(), close=True, everything=True)
-
-    rewrite(lab, "events", lambda rows: [row | {"event_id": stored} for row in rows])
-    assert (wrong(audited(lab)) == {}) == is_right
+    lab.storage.delete(next(file.name for file in newest(lab.storage).files if file.table == "events"))
+    assert {"files", "account"} <= wrong(audited(lab)).keys()
