@@ -3,13 +3,11 @@
 Results go to stdout, everything else to stderr.
 """
 
-import codecs
-import json
 import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import IntEnum
 from io import TextIOWrapper
@@ -36,16 +34,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
 
-def _on_json_option(is_set: bool) -> bool:  # noqa: FBT001 - typer calls it
-    if is_set:
-        enable_lossless_output("ascii")
-    return is_set
-
-
-JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON instead of text.", callback=_on_json_option)]
-
-_ASCII_SUBSTITUTES: Final = str.maketrans("…–−→─━┄│├└▁▂▃▄▅▆▇█▲○●✓✗", "~-->-=-||`.:-=+*#@^ooyx")
-"""Replaces each special character that commands print with one ASCII character, so that tables stay aligned."""
+JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON instead of text.")]
 
 _MAX_LINE_WIDTH: Final = 10_000  # characters of a line that goes to a file or a pipe
 
@@ -168,45 +157,19 @@ def progress_bar(label: str) -> Iterator[Callable[[int, int], None]]:
         yield lambda done, total: progress.update(task, completed=done, total=total, visible=total > 0)
 
 
-def enable_encoding_fallback() -> None:
-    """Make stdout and stderr substitute or escape the characters that they cannot encode, instead of failing.
-
-    Windows code pages, for example, lack the characters of tables and charts, and the locale C has only ASCII.
-    """
-    codecs.register_error("escaped", _encoding_error_handler({}))
-    codecs.register_error("similar", _encoding_error_handler(_ASCII_SUBSTITUTES))
+def use_utf8() -> None:
+    """Print UTF-8 in any locale."""
     for stream in sys.stdout, sys.stderr:
         if isinstance(stream, TextIOWrapper):
-            stream.reconfigure(errors="similar")
+            stream.reconfigure(encoding="utf-8", errors="backslashreplace")
 
 
-def enable_lossless_output(encoding: str | None = None) -> None:
-    """Make stdout write JSON escapes instead of substitutes, so that no value changes.
-
-    Optionally changes its encoding. Does nothing if stdout already uses a UTF encoding.
-    """
-    if isinstance(sys.stdout, TextIOWrapper) and not sys.stdout.encoding.lower().startswith("utf"):
-        sys.stdout.reconfigure(encoding=encoding, errors="escaped")
-
-
-def decode_argument(argument: str) -> str:
-    """Decode a command-line argument as UTF-8 if the locale could not decode it. Do not use the result as a path."""
+def check_arguments() -> None:
+    """Raise SettingsError for an argument with bytes that the locale cannot read. It might name another unit."""
     try:
-        argument.encode()
+        " ".join(sys.argv[1:]).encode()
     except UnicodeEncodeError:
-        return os.fsencode(argument).decode(errors="backslashreplace")
-    return argument
-
-
-def _encoding_error_handler(substitutes: Mapping[int, int]) -> Callable[[UnicodeError], tuple[str, int]]:
-    """Return a handler for `codecs.register_error` that substitutes characters, or else escapes them."""
-
-    def handle(error: UnicodeError) -> tuple[str, int]:
-        if not isinstance(error, UnicodeEncodeError):
-            raise error
-        return json.dumps(error.object[error.start : error.end].translate(substitutes))[1:-1], error.end
-
-    return handle
+        raise SettingsError("an argument is not valid text; write it in UTF-8, and set LC_ALL=C.UTF-8") from None
 
 
 def _fail(error: EvidenceError | str, code: ExitCode) -> None:

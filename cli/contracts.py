@@ -12,7 +12,7 @@ from typing import Annotated, Final, Literal
 
 import typer
 
-from cli.console import ExitCode, JsonOption, enable_lossless_output, print_result
+from cli.console import ExitCode, JsonOption, print_result
 from contracts.durations import DAY
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnreadableTable
 from contracts.flag_files.changes import ChangeEffect, ContractChange, changes
@@ -171,7 +171,6 @@ def schema(
         document = Signal.json_schema()
     else:
         document = event_schema(name, None if any_flag else read_flag_files(load().flags).usable_contracts())
-    enable_lossless_output("ascii")
     print_result(json.dumps(document, indent=2, ensure_ascii=False))
 
 

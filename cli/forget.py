@@ -15,7 +15,7 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import ExitCode, JsonOption, decode_argument, print_result, print_table
+from cli.console import ExitCode, JsonOption, print_result, print_table
 from cli.progress import delayed_progress
 from contracts.errors import KafkaError, SettingsError, UnreadableTable
 from contracts.text.formatting import count_of
@@ -83,7 +83,7 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     """
     settings = load()
     file_ids = _read_list(file, column)
-    ids = {*map(decode_argument, units or ()), *file_ids} - {""}
+    ids = {*(units or ()), *file_ids} - {""}
     attributes = {*map(_parse_attribute, attribute or ())}
     if not (ids or attributes):
         raise SettingsError("nothing to forget: name a unit, --from or --attribute; see: evidence forget --help")
@@ -142,7 +142,7 @@ def _read_list(file: Path | None, column: str | None) -> set[str]:
 
 
 def _parse_attribute(text: str) -> tuple[str, str]:
-    name, _, value = decode_argument(text).partition("=")
+    name, _, value = text.partition("=")
     if not (name and value):
         raise SettingsError(f"--attribute {text}: write name=value, such as customer_id=cust_42")
     return name, value

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, NamedTuple
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from cli.console import enable_encoding_fallback, exit_on_error, print_result
+from cli.console import check_arguments, exit_on_error, print_result, use_utf8
 from cli.placeholders import set_placeholders
 from cli.startup import collect_rarely, import_command, keep_heap_small
 from operations.libraries import trim_libraries
@@ -44,7 +44,7 @@ COMMAND_GROUPS: Final = {
     "Analyse": {
         "query": CommandEntry(".query.cli", "query", "Query the lake with SQL."),
         "unit": CommandEntry(".unit", "unit", "Show one unit's records, and whether it counts."),
-        "export": CommandEntry(".export", "export", "Export results as Parquet, or a Delta log."),
+        "export": CommandEntry(".export", "export", "Export tables for analysts, as Parquet or Delta."),
     },
     "Run the pipeline": {
         "topics": CommandEntry(".topics", "topics", "Create, check or adopt the Kafka topics."),
@@ -78,8 +78,9 @@ def main() -> None:
     """Run the command line and exit; an error is one line on stderr that says what to do next."""
     app = typer.Typer(cls=_LazyCommandGroup, add_completion=False, no_args_is_help=True)
     app.callback()(_evidence)
-    enable_encoding_fallback()
+    use_utf8()
     with exit_on_error():
+        check_arguments()
         code = typer.main.get_command(app)(prog_name="evidence", standalone_mode=False)
         sys.stdout.flush()  # so that a closed pipe is noticed here
     sys.exit(code)

@@ -15,7 +15,6 @@ from rich.text import Text
 
 from cli.console import (
     JsonOption,
-    decode_argument,
     output_width,
     print_result,
     print_table,
@@ -45,7 +44,7 @@ def unit(
 
     settings = load()
     with delayed_progress() as progress:
-        lookup = UnitLookup.read(settings.lake, decode_argument(unit_id), create_live_facts, progress)
+        lookup = UnitLookup.read(settings.lake, unit_id, create_live_facts, progress)
     preview = None if as_json else lookup.preview()
     if preview:
         print_table(Group(*_render_preview(preview, settings.trace_url)))

@@ -1,7 +1,7 @@
 """What each export records about itself in the lake, for `evidence forget` and `evidence status`."""
 
 import hashlib
-from collections.abc import Collection, Mapping
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final, Literal
 
@@ -13,9 +13,6 @@ from sinks.storage import Storage
 
 TableFormat = Literal["parquet", "delta"]
 
-ALL_FLAGS: Final = ""
-"""Stands for a flag key in `ResultsExport.calls`, if an export had no `--flag`."""
-
 MAX_SILENCE: Final = 3 * MINUTE
 """A running export writes its record once a minute. After this time without that, it counts as stopped."""
 
@@ -23,15 +20,11 @@ MAX_DELAY: Final = 15 * MINUTE
 """Tables are behind once a round is overdue by this time. The alert has the same limit."""
 
 
-class ResultsExport(msgspec.Struct, frozen=True, omit_defaults=True, tag="results"):
-    """A destination of `evidence export results`."""
+class ResultsExport(msgspec.Struct, frozen=True, tag="results"):
+    """A destination of `evidence export results`, which versions up to 0.14.0 had. Its files may still name units."""
 
     place: str
     """An absolute path or a URL."""
-    calls: Mapping[str, str | None] = {}
-    """The last `--calls` of each exported flag."""
-    has_old_files: bool = False
-    """Whether files of a version up to 0.12.0 may remain. Their flags and options are not known."""
 
 
 class TablesExport(msgspec.Struct, frozen=True, tag="tables"):
@@ -49,44 +42,34 @@ class TablesExport(msgspec.Struct, frozen=True, tag="tables"):
     """By how much a round was overdue at `seen_at`."""
     problem: str = ""
     """Why the last round has failed, wholly or for a flag, with the fix."""
+    flags: Sequence[str] = ()
+    """The only flags that the tables have; empty for all flags."""
 
     def is_running(self, now: Instant) -> bool:
         return self.every is not None and not self.has_stopped and now - self.seen_at <= MAX_SILENCE
 
 
-def record_export(storage: Storage, export: ResultsExport | TablesExport) -> None:
+def flag_options(flags: Iterable[str]) -> list[str]:
+    """Return the arguments of `evidence export tables` that choose these flags."""
+    return [f"--flag={flag}" for flag in flags]
+
+
+def record_export(storage: Storage, export: TablesExport) -> None:
     """Replace the record of an export's destination. Raises StorageUnavailable, also if the lake is read-only."""
     record = msgspec.structs.replace(export, place=_text(export.place))
     key = hashlib.sha256(" ".join(_key_of(record)).encode()).hexdigest()[:16]
     storage.replace(f"{Folder.EXPORTS}/{key}.json", msgspec.json.encode(record))
 
 
-def record_results_export(storage: Storage, place: str, flags: Collection[str], calls: str | None) -> None:
-    """Add the options of an export to the record of its destination. No `flags` means all flags."""
-    known = (export for export in read_exports(storage) if isinstance(export, ResultsExport))
-    earlier = next((export.calls for export in known if export.place == _text(place)), {})
-    options = {**earlier, **dict.fromkeys(flags, calls)} if flags else {ALL_FLAGS: calls}
-    if options != earlier:
-        record_export(storage, ResultsExport(place, options))
-
-
 def read_exports(storage: Storage) -> list[ResultsExport | TablesExport]:
     """Return the record of each destination, sorted."""
     exports: dict[tuple[str, str], ResultsExport | TablesExport] = {}
-    old_places = []
     for name in storage.list(Folder.EXPORTS):
         with suppress(FileNotFoundError, msgspec.DecodeError):
-            if name.endswith(".txt"):  # versions up to 0.12.0 stored only the place
-                old_places.append(storage.read(name).decode(errors="replace"))
-            else:
-                export = _DECODER.decode(storage.read(name))
-                exports[_key_of(export)] = export
-
-    for place in old_places:
-        key = _key_of(ResultsExport(place))
-        newer = exports.get(key)
-        calls = newer.calls if isinstance(newer, ResultsExport) else {}
-        exports[key] = ResultsExport(place, calls, has_old_files=ALL_FLAGS not in calls)
+            content = storage.read(name)
+            is_only_place = name.endswith(".txt")  # as versions up to 0.12.0 stored it
+            export = ResultsExport(content.decode(errors="replace")) if is_only_place else _DECODER.decode(content)
+            exports[_key_of(export)] = export
     return [exports[key] for key in sorted(exports)]
 
 

@@ -115,20 +115,15 @@ def test_polars_reads_the_days_of_a_daily_table(demo: tuple[Terminal, str]) -> N
     assert len(requests) > 10_000
 
 
-def test_the_export_of_results_and_the_python_api_work(demo: tuple[Terminal, str]) -> None:
+def test_the_upgrade_queries_and_the_python_api_work(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    rehearse(terminal, exchanges("Exporting Parquet files", docs("results")))
-    folder = terminal.directory / "results" / "support_answer_model_route"
-    [shown] = blocks("pandas and Polars", "text", docs("other-tools"))
-    units = duckdb.connect().read_parquet(f"{folder}/units.parquet")
-    assert means(str(units.aggregate("variation, round(weighted_avg(resolved, weight), 3)").fetchall())) == means(
-        shown.text
-    )
-    resolved = pd.read_parquet(folder / "metrics.parquet").set_index("name").loc["resolved"]
-    assert means(f"control {resolved['control_value']:.3f} candidate {resolved['value']:.3f}") == means(shown.text)
-    segments = pd.read_parquet(folder / "segments.parquet").to_string()
-    assert all(word in segments for word in ("enterprise", "en-GB", "resolved", "latency", "worse"))
-    assert "support_model_b" in {*pd.read_parquet(folder / "calls.parquet")["model_route"]}
+    terminal.type("export EVIDENCE_LAKE=build/demo/lake")
+    rows = {}
+    for file, query in re.findall(r"^\| `(\w+)\.parquet` \| `(FROM .+)` \|$", docs("upgrading"), re.MULTILINE):
+        own = query.replace("'answer_test'", "(SELECT any_value(experiment_key) FROM results)")
+        own = own.replace("answer", "support_answer_model_route")
+        rows[file] = terminal.type(f'evidence query --csv "FROM ({own}) SELECT count(*)" 2>/dev/null').split()[-1]
+    assert rows == {"metrics": "5", "segments": "40", "units": "6405", "calls": "12373"}
 
     [script] = blocks("The Python API", "python", docs("querying"))
     (terminal.directory / "analyse.py").write_text(script.text)

@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +14,6 @@ from contracts.flags import ContractBook
 from contracts.times import format_time
 from contracts.wire.columns import EVENT
 from operations.forget.request import ErasureRequest
-from operations.results.export import ExportDestination, FlagExport
 from operations.source_files.fields import read_source_file
 from operations.source_files.mapping import SourceMapping, mark_unreadable
 from sinks.committing.lineage import open_lake
@@ -123,40 +121,6 @@ def test_files_without_the_columns_are_read_and_compacted(tmp_path: Path, monkey
     assert {tuple(pq.read_schema(file).names) for file in tmp_path.glob("tables/unit_events/*/*")} == {
         tuple(UNIT_EVENTS.names)
     }
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("make_outcome", [outcome, unit_event])
-def test_an_outcome_is_in_the_row_of_the_call_that_it_names(tmp_path: Path, make_outcome: Any) -> None:
-    lab = Lab()
-    lab.publish(
-        "exposures",
-        exposure("ada", 1, eventId="failed", failed=True, **FIRST),
-        exposure("ada", 2, eventId="retry", **FIRST),
-        exposure("ada", 3, eventId="second", userRequestId="r2", traceId="t2"),
-        exposure("ada", 4, eventId="third", userRequestId="r3", traceId="t3"),
-        exposure("bob", 1, userRequestId="of_bob"),
-    )
-    outcomes = {  # the hour, the fields, and the number of the expected call
-        "later": (5, FIRST, 1),
-        "after_the_window": (50, {"userRequestId": "r2"}, 2),
-        "of_a_step": (1.5, FIRST, 0),
-        "before_its_request": (3.9, {"userRequestId": "r3"}, 3),
-        "by_trace": (5, {"traceId": "t2"}, 2),
-        "before_its_trace": (3.9, {"traceId": "t3"}, 2),
-        "request_over_trace": (5, {"userRequestId": "r2", "traceId": "t1"}, 2),
-        "unknown_request": (5, {"userRequestId": "of_bob"}, 3),
-    }
-    for name, (hour, ids, _) in outcomes.items():
-        lab.publish("outcomes", make_outcome("ada", hour, eventId=name, **ids, **{name: 1}))
-    lab.publish("outcomes", outcome("ada", 5, eventId="failed.call", by_event_id=1, **FIRST))
-    write(lab, lake := tmp_path / "lake", close=False)
-
-    exported = FlagExport(str(lake), "route", ExportDestination(str(tmp_path / "to"), str(lake))).run(datetime.now(UTC))
-
-    calls = pq.read_table(f"{exported.directory}/calls.parquet", filters=[("unit_id", "=", "ada")]).to_pylist()
-    found = {name: [number for number, call in enumerate(calls) if call[name]] for name in [*outcomes, "by_event_id"]}
-    assert found == {name: [call] for name, (*_, call) in outcomes.items()} | {"by_event_id": [0]}
 
 
 def test_feedback_does_not_continue_its_request() -> None:

@@ -52,7 +52,7 @@ def main() -> None:
             print(f"after {weeks} weeks", flush=True)
             measure_live(flag, options.minutes)
             measure_commands(flag, everyday_commands(flag))
-            measure_exports(flag)
+            measure_all_days(flag)
             measure_bucket(flag)
 
             print(f"after {weeks} weeks, with events without a flag", flush=True)
@@ -92,17 +92,10 @@ def measure_commands(flag: AgingFlag, commands: Commands) -> None:
             _print_usage(title, _run({**flag.settings, "EVIDENCE_LAKE": copy}, arguments))
 
 
-def measure_exports(flag: AgingFlag) -> None:
-    """Measure what reads all days, and then an export after some more traffic."""
+def measure_all_days(flag: AgingFlag) -> None:
+    """Measure what reads all days."""
     count = f"SELECT variation, count(*) FROM units_{FLAG} GROUP BY 1"
     _print_usage("all units", _run(flag.settings, ["query", count]))
-    with TemporaryDirectory() as folder:
-        _print_usage("export, one file", _run(flag.settings, ["export", "results", "--to", folder]))
-        export = ["export", "results", "--to", folder, "--calls", "daily"]
-        _print_usage("export, daily", _run(flag.settings, export))
-        flag.publish_requests(300)
-        flag.work()
-        _print_usage("repeated export", _run(flag.settings, export))
 
 
 def measure_live(flag: AgingFlag, minutes: float) -> None:

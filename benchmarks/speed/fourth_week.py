@@ -10,7 +10,6 @@ import argparse
 import time
 from collections.abc import Mapping
 from datetime import timedelta
-from tempfile import TemporaryDirectory
 from typing import Final
 
 import duckdb
@@ -82,8 +81,6 @@ def measure(settings: Mapping[str, str], visits: Visits) -> None:
 
     _measure(settings, "`evidence plan`", "plan", FLAG_KEY)
     _measure(settings, "`evidence backtest`", "backtest", FLAG_KEY)
-    with TemporaryDirectory() as results:
-        _measure(settings, "`evidence export results`", "export", "results", "--calls", "none", "--to", results)
     _measure(settings, "`evidence verify --since 12h`", "verify", "--since", "12h")
     _measure(settings, "`evidence forget` of one user", "forget", f"user_{visits.user_at(visits.until):08}")
 

@@ -14,7 +14,7 @@ from uuid import uuid4
 import typer
 from rich.table import Table
 
-from cli.console import ExitCode, JsonOption, confirm, decode_argument, print_result, print_table, progress_bar
+from cli.console import ExitCode, JsonOption, confirm, print_result, print_table, progress_bar
 from cli.dlq import output
 from contracts.dead_letters import DLQ_SUFFIX, DeadLetter
 from contracts.errors import EvidenceError, SettingsError
@@ -258,7 +258,7 @@ def waive(  # noqa: PLR0913, PLR0917
     """
     from operations.dead_letters.selection import require_one_flag, select_for_waiver
 
-    why = safe_text(decode_argument(why).strip())
+    why = safe_text(why.strip())
     if not (why or undo or dry_run):
         raise SettingsError('a waiver needs a reason; add one, such as --why "published again"')
     lake = load().lake

@@ -1,5 +1,6 @@
 """The command `evidence query`: runs a statement on the lake's views, and retries if compaction replaces files."""
 
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -10,7 +11,7 @@ from typing import Annotated, Final
 import duckdb
 import typer
 
-from cli.console import JsonOption, decode_argument, enable_lossless_output, print_result
+from cli.console import JsonOption, print_result
 from cli.progress import delayed_progress
 from cli.query.formats import OutputFormat, format_result
 from contracts.durations import Instant
@@ -30,7 +31,9 @@ from unit_metrics.lake.warehouse_views import table_errors
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.views import connect
 
-_HINT: Final = "faster: units.parquet of `export results`"
+_HINT: Final = "faster: the exported tables, such as unit_metrics"
+
+_MISSING_TABLE: Final = re.compile(r"Table with name (\w+) does not exist")
 
 _SINCE_NOTE: Final = (
     "evidence: leaves out events and facts from before {:%Y-%m-%dT%H:%M:%SZ}, and the view account.\n"
@@ -49,11 +52,9 @@ def query(
         ),
     ] = None,
 ) -> None:
-    """Query the lake with SQL (DuckDB). Prints the first 1,000 rows to a terminal, and all rows to a file or pipe."""
+    """Query the lake and its exported tables with SQL (DuckDB). A terminal gets 1,000 rows, and a file or pipe all."""
     if as_json and as_csv:
         raise SettingsError("--json and --csv exclude each other; leave one out")
-    if as_csv:
-        enable_lossless_output()
     width = get_terminal_size().columns if sys.stdout.isatty() else None
     form: OutputFormat = "json" if as_json else "csv" if as_csv else "text"
     since_time = parse_time_or_age(since, Clock().now()) or 0
@@ -62,7 +63,7 @@ def query(
 
     retain_freed_memory()
     with delayed_progress(hint=_HINT) as progress:  # the line is erased before the first row is printed
-        pieces = run_query(load(), decode_argument(sql), form, width, progress, since=since_time)
+        pieces = run_query(load(), sql, form, width, progress, since=since_time)
         first = [*islice(pieces, 1)]
     for piece in chain(first, pieces):
         print_result(piece)
@@ -111,7 +112,7 @@ def _run_once(  # noqa: PLR0913, PLR0917 - the options of `run_query`
         try:
             lock_settings(connection)
             check_read_only(connection, sql, settings.lake)
-            pieces = format_result(connection.sql(sql), form, width)
+            pieces = format_result(_bind(connection, settings.lake, sql, since), form, width)
             first = next(pieces, None)
             if first is not None:
                 yield first
@@ -121,10 +122,29 @@ def _run_once(  # noqa: PLR0913, PLR0917 - the options of `run_query`
             for problem in table_errors(connection):
                 typer.echo(f"evidence: {safe_text(problem)}; metrics that read it are NULL", err=True)
         except duckdb.CatalogException as error:
-            names = ", ".join(name for (name,) in connection.sql("SHOW TABLES").fetchall())
+            from operations.table_export.views import TABLE_NAMES  # noqa: PLC0415 - loads the readout
+
+            names = ", ".join(sorted(TABLE_NAMES.union(name for (name,) in connection.sql("SHOW TABLES").fetchall())))
             raise EvidenceError(f"{translate_query_error(settings.lake, error)}; there are: {names}") from None
         except duckdb.Error as error:
             raise translate_query_error(settings.lake, error) from None
+
+
+def _bind(connection: duckdb.DuckDBPyConnection, lake: str, sql: str, since: Instant) -> duckdb.DuckDBPyRelation:
+    """Return the statement's result. A name that no view of the lake has may be that of an exported table."""
+    while True:
+        try:
+            return connection.sql(sql)
+        except duckdb.CatalogException as error:
+            from operations.table_export.views import TABLE_NAMES, create_table_view  # noqa: PLC0415 - loads the readout
+
+            missing = _MISSING_TABLE.search(str(error))
+            name = missing[1].lower() if missing else ""
+            if name not in TABLE_NAMES or (name,) in connection.sql("SHOW TABLES").fetchall():
+                raise
+            if since:
+                raise SettingsError(f"--since is for the lake's views; filter {name} with WHERE instead") from None
+            typer.echo(f"evidence: {safe_text(create_table_view(connection, lake, name, Clock().now()))}", err=True)
 
 
 def _explain_no_rows(connection: duckdb.DuckDBPyConnection, settings: Settings) -> str:

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from cli.console import decode_argument, print_result
+from cli.console import print_result
 from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk
 from contracts.durations import DAY, format_duration
@@ -50,7 +50,7 @@ def next_release(  # noqa: PLR0913 - the options of the command
     After a release without a test, the last test comes back.
     """
     named = {"modelRoute": candidate, "promptVersion": prompt, "retrievalProfile": retrieval}
-    route = {field: decode_argument(value) for field, value in named.items() if value}
+    route = {field: value for field, value in named.items() if value}
     if not route:
         raise SettingsError("say what the next candidate runs, with --candidate MODEL, --prompt or --retrieval")
     desk = open_desk(flag)

@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 import typer
 
-from cli.console import ExitCode, confirm, decode_argument, print_result
+from cli.console import ExitCode, confirm, print_result
 from cli.release import session
 from cli.release.session import FlagArgument, Freshness, open_desk, read_release
 from contracts.errors import SettingsError
@@ -264,7 +264,7 @@ def _split_to_adopt(flag: PlannedFlag, served: Split | None, share: str | None) 
 
 
 def _parse_segment(text: str) -> AttributeValue:
-    attribute, _, value = decode_argument(text).partition("=")
+    attribute, _, value = text.partition("=")
     if not attribute or not value or hidden_in_name(attribute) or len(attribute) > MAX_NAME_LENGTH:
         raise SettingsError(
             f"{text[:64]!r} is not a segment; write an attribute and its value, such as plan=enterprise"
@@ -278,7 +278,7 @@ def _confirm(*, yes: bool) -> None:
 
 
 def _reason(why: str | None) -> str | None:
-    return safe_text(decode_argument(why or "").strip()) or None
+    return safe_text((why or "").strip()) or None
 
 
 def _user() -> str:

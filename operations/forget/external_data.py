@@ -22,7 +22,7 @@ from pipeline.runtime.kafka.topics import await_brokers, topic_offsets
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
-from sinks.exports import ALL_FLAGS, ResultsExport, TablesExport, read_exports
+from sinks.exports import TablesExport, flag_options, read_exports
 from sinks.folders import Folder
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import is_bucket, open_storage
@@ -127,7 +127,7 @@ def copies_outside(
         if isinstance(export, TablesExport):
             yield _describe_tables(export)
         else:
-            yield from _describe_results(export)
+            yield ExternalCopy(f"the results in {export.place}", "delete the flags' folders, which no command updates")
     if any("/_delta_log/" in name for name in storage.list(Folder.TABLES)):
         yield ExternalCopy(
             "the Delta log", "run: evidence export delta; delete the units where its tables were copied to"
@@ -145,7 +145,7 @@ def copies_outside(
 
 
 def _describe_tables(export: TablesExport) -> ExternalCopy:
-    command = f"evidence export tables --to {shlex.quote(export.place)}"
+    command = shlex.join(["evidence", "export", "tables", "--to", export.place, *flag_options(export.flags)])
     if export.format != "parquet":
         command += f" --format {export.format}"
 
@@ -156,23 +156,6 @@ def _describe_tables(export: TablesExport) -> ExternalCopy:
     else:
         remedy = "nothing: its export is running, and removes them within an hour"
     return ExternalCopy(f"the tables in {export.place}", remedy)
-
-
-def _describe_results(export: ResultsExport) -> Iterator[ExternalCopy]:
-    """Repeat the export with its own options, since others could export more personal data than before."""
-    command = ["evidence", "export", "results", "--to", export.place]
-    commands = []
-    for flag, calls in export.calls.items():
-        flag_option = [] if flag == ALL_FLAGS else ["--flag", flag]
-        calls_option = ["--calls", calls] if calls else []
-        commands.append(shlex.join([*command, *flag_option, *calls_option]))
-
-    place = f"the results in {export.place}"
-    if commands:
-        yield ExternalCopy(place, f"run: {' && '.join(commands)}")
-        place += ", if it has other flags"
-    if export.has_old_files:
-        yield ExternalCopy(place, f"run: {shlex.join(command)}, with the same --flag and --calls as before")
 
 
 def _describe_expiry(names: Sequence[str], topics: Mapping[str, TopicDescription]) -> str:

@@ -1,7 +1,7 @@
 """One export of all tables."""
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Final
@@ -10,13 +10,14 @@ from uuid import uuid4
 import msgspec
 
 from contracts.durations import MINUTE, Duration, Instant
-from contracts.errors import StorageUnavailable
+from contracts.errors import StorageUnavailable, UnknownFlag
 from contracts.times import to_datetime
 from operations.readouts.isolation.child import call_for_reply
-from operations.results.export import ExportDestination
+from operations.results.tables import flag_keys
 from operations.table_export.comparisons.comparison_files import ComparisonFiles, ComparisonTask
 from operations.table_export.comparisons.tables import ComparisonLane, ComparisonsExport
 from operations.table_export.destination.folder import TableDestination
+from operations.table_export.destination.place import ExportDestination
 from operations.table_export.erasure import Erasure
 from operations.table_export.hours.rounds import DailyExport
 from operations.table_export.lake_state import LakeState, read_erasure
@@ -53,12 +54,18 @@ class ExportedTables(msgspec.Struct, frozen=True):
 class TableExport:
     """The parts of an export. `run` uses them once, and `ExportProcess` until it is stopped."""
 
-    def __init__(self, settings: Settings, place: str, table_format: TableFormat, clock: Clock) -> None:
+    def __init__(
+        self, settings: Settings, place: str, table_format: TableFormat, clock: Clock, flags: Collection[str] = ()
+    ) -> None:
         """Read and write nothing yet. Raises SettingsError if the place or the format cannot be used."""
         self.clock = clock
         self.lake = open_storage(settings.lake)
         self.destination = TableDestination(
-            ExportDestination(place, settings.lake), table_format, clock.now, new_id=lambda: uuid4().hex[:12]
+            ExportDestination(place, settings.lake),
+            table_format,
+            clock.now,
+            new_id=lambda: uuid4().hex[:12],
+            flags=flags,
         )
         self._location = location_of(settings.lake)
         self.daily = DailyExport(self._location, self.destination, clock.now)
@@ -67,8 +74,10 @@ class TableExport:
         self._has_warned = False
 
     def open(self) -> None:
-        """Check the lake and the destination. Raises LakeError, SettingsError or StorageUnavailable."""
+        """Check the lake and the destination. Raises LakeError, SettingsError, UnknownFlag or StorageUnavailable."""
         lake_id = read_lake_id(self.lake)
+        if self.destination.flags and (unknown := {*self.destination.flags}.difference(known := flag_keys(self.lake))):
+            raise UnknownFlag(f"the lake has no flag {min(unknown)}; it has: {', '.join(known) or 'none'}")
         self.erasure.skip_earlier_requests()
         self.destination.claim(lake_id)
         self.destination.check_tables()
@@ -117,7 +126,9 @@ class TableExport:
 
     def record(self, **state: object) -> None:
         """Record this export in the lake, with further fields of `TablesExport`. A read-only lake is no error."""
-        record = TablesExport(self.destination.place.place, self.destination.format, self.clock.now())
+        record = TablesExport(
+            self.destination.place.place, self.destination.format, self.clock.now(), flags=self.destination.flags
+        )
         try:
             record_export(self.lake, msgspec.structs.replace(record, **state))
         except StorageUnavailable as error:

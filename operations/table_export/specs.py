@@ -12,7 +12,7 @@ import pyarrow as pa
 from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from operations.results.tables import effect_columns
 from operations.table_export.digests import digest_of
-from readout.result import MetricRow
+from readout.result import MetricRow, SegmentRow
 from sinks.formats import tables as lake_tables
 from unit_metrics.views.unit_tables import UNIT_COLUMNS, VALUE_COLUMNS
 
@@ -145,7 +145,9 @@ RESULTS: Final = TableSpec(
     | _texts("headline explanation"),
 )
 
-OPTIONAL_TABLES: Final = (REQUESTS, MODEL_CALLS, FACTS, PROBLEMS)
+SEGMENTS: Final = TableSpec("segments", effect_columns(SegmentRow))
+
+OPTIONAL_TABLES: Final = (REQUESTS, MODEL_CALLS, FACTS, PROBLEMS, SEGMENTS)
 """The export skips such a table if a user's folder has its name. Version 0.13.0 left these names free."""
 
 TABLES: Final = (EVENTS, UNITS, UNIT_METRICS, RESULTS, *OPTIONAL_TABLES)

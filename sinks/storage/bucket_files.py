@@ -29,16 +29,21 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
 
     cachable = False  # otherwise fsspec shares one instance between callers with equal arguments
 
-    def __init__(self, url: str, known: Iterable[StoredFile] | None = None) -> None:
-        """For a lake, pass its files as `known`. They then need no listing, and use the process's shared cache."""
+    def __init__(self, url: str, known: Iterable[StoredFile] | None = None, protocol: str = "") -> None:
+        """For a lake, pass its files as `known`. They then need no listing, and use the process's shared cache.
+
+        With a `protocol`, the paths begin with that instead of the URL's own.
+        """
         super().__init__()
-        self.protocol = url.partition(":")[0]
-        self._url = url.rstrip("/")
-        self.store = client_of(self._url)
-        self._cache = FileCache() if known is None else cache_of(self._url)
+        url = url.rstrip("/")
+        scheme, _, location = url.partition(":")
+        self.protocol = protocol or scheme
+        self.url = f"{self.protocol}:{location}"
+        self.store = client_of(url)
+        self._cache = FileCache() if known is None else cache_of(url)
         self._listed: dict[str, ObjectMeta] = {}
         for file in known or ():
-            self._listed[f"{self._url}/{file.name}"] = {
+            self._listed[f"{self.url}/{file.name}"] = {
                 "path": file.name,
                 "size": file.size,
                 "last_modified": datetime.fromtimestamp(0, UTC),
@@ -55,7 +60,7 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
         with translate_store_errors("list", path):
             listed = [entry for page in self.store.list(f"{prefix}/" if prefix else None) for entry in page]
         matches = re.compile(glob_translate(name)).match
-        urls = {f"{self._url}/{entry['path']}": entry for entry in listed if matches(entry["path"])}
+        urls = {f"{self.url}/{entry['path']}": entry for entry in listed if matches(entry["path"])}
         self._listed.update(urls)
         return sorted(urls)
 
@@ -97,9 +102,9 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
 
     def name(self, path: str) -> str:
         """Return a URL's file name in the lake. Raises PermissionError for a URL outside the lake."""
-        if not path.startswith(f"{self._url}/"):
-            raise PermissionError(f"{path} is not in the lake {self._url}; copy it to a local file to query it")
-        return path.removeprefix(f"{self._url}/")
+        if not path.startswith(f"{self.url}/"):
+            raise PermissionError(f"{path} is not in the lake {self.url}; copy it to a local file to query it")
+        return path.removeprefix(f"{self.url}/")
 
     def _read_blocks(self, path: str, starts: range) -> list[bytes]:
         """Return the blocks at these offsets. Adjacent blocks that are not cached are fetched in one request."""

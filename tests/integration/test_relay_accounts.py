@@ -235,9 +235,10 @@ def files_with(folder, text):
 
 
 KILLED_EXPORT = """
-import os, pyarrow.parquet
+import os
 from cli.main import main
-pyarrow.parquet.write_table = lambda *_, **__: os._exit(9)
+from operations.table_export.destination.folder import TableDestination
+TableDestination.update = lambda *_: os._exit(9)
 main()
 """
 
@@ -275,7 +276,7 @@ def test_data_of_a_forgotten_person_is_erased_and_does_not_return(shop, tmp_path
         **imported,
     )
     assert (
-        run(sys.executable, "-c", KILLED_EXPORT, "export", "results", "--flag", "shop", "--to", "results").returncode
+        run(sys.executable, "-c", KILLED_EXPORT, "export", "tables", "--flag", "shop", "--to", "results").returncode
         == 9
     )
     assert {name.partition("/")[0] for name in files_with(home, person)} >= {"lake", "imported", "temporary"}

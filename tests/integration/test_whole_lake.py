@@ -175,7 +175,7 @@ def roll_back(release):
 
 def read_the_results(release):
     home = release.deployment.home
-    release.run(f"export results --to {home / 'results'}")
+    release.run(f"export tables --to {home / 'results'}")
 
     log = home / "serve.log"
     with release.writing_as("serve"), running(environment(release.deployment.settings), "serve", "--port=0", log=log):

@@ -8,7 +8,6 @@ from statistics import fmean
 
 import duckdb
 import numpy as np
-import pyarrow.parquet as pq
 import pytest
 
 from contracts.durations import HOUR
@@ -20,8 +19,7 @@ from signals.rules.kinds import detectors_of
 from tests.support.lake.auditing import topics_of, wrong
 from tests.support.readout.releases import BEGIN, MINUTE, SOLVED, Play, metric
 from tests.support.signals.example import SIGNAL
-from unit_metrics.views import connect, read_experiment
-from unit_metrics.views.calls import CallFiles
+from unit_metrics.views import connect
 
 pytestmark = pytest.mark.slow
 
@@ -89,7 +87,7 @@ def test_a_rule_on_a_metric_and_its_query_agree_with_the_facts(play):
     assert min(play.ask(rule.query(signal)))[2] == pytest.approx(fmean(waited))
 
 
-def test_a_rule_on_requests_its_query_and_the_export_agree(play, tmp_path):
+def test_a_rule_on_requests_and_its_query_agree(play):
     rule, events = observe(play, "gross")
     seen = events.requests()
     expected = sorted(zip(seen.failed, np.nan_to_num(seen.latency), np.nan_to_num(seen.cost), strict=True))
@@ -99,15 +97,6 @@ def test_a_rule_on_requests_its_query_and_the_export_agree(play, tmp_path):
     with closing(connect(play.root)) as connection, connection.cursor() as cursor:
         query = f"{rule.harm_sql(signal)[0]} FROM requests SELECT {columns} ORDER BY ALL"
         assert cursor.sql(query).fetchall() == expected
-
-    files = read_experiment(play.root, "route", lambda reader, _: CallFiles(reader, play.contract(), tmp_path))
-    files.write(files.days, tmp_path / "calls.parquet")
-    exported = [
-        (call["failed"], call["request_latency_ms"] or 0, call["request_cost"] or 0)
-        for call in pq.read_table(tmp_path / "calls.parquet").to_pylist()
-        if call["request_ending"] and call["unit_id"] != "much later"
-    ]
-    assert sorted(exported) == expected
 
 
 def test_a_query_without_events_finds_no_requests(play):

@@ -4,13 +4,12 @@
 """
 
 import os
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import closing
 from operator import attrgetter
 from statistics import fmean, median
 
 import numpy as np
-import pyarrow.parquet as pq
 import pytest
 
 from contracts.durations import HOUR, SECOND
@@ -25,14 +24,14 @@ from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from sinks.committing.lineage import newest_manifests
 from tests.support.doctor_traffic import examined
+from tests.support.exported_tables import Exported
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.lake.auditing import topics_of, wrong
 from tests.support.metrics.requests import FAULTS, RULES, DrawnRequests
 from tests.support.readout.releases import BEGIN, MINUTE, at
 from tests.support.signals.example import SIGNAL
 from unit_metrics.kernel.requests import Ending
-from unit_metrics.views import connect, read_experiment
-from unit_metrics.views.calls import CallFiles
+from unit_metrics.views import connect
 
 pytestmark = pytest.mark.slow
 
@@ -119,21 +118,12 @@ def test_right_now(drawn, variation):
     )
 
 
-def test_the_export(drawn, tmp_path, monkeypatch):
-    monkeypatch.setattr("unit_metrics.views.calls.CALLS_PER_CHUNK", 500)
-    files = read_experiment(
-        drawn.play.root, "route", lambda reader, _: CallFiles(reader, drawn.play.contract(), tmp_path)
-    )
-    files.write(files.days, tmp_path / "calls.parquet")
-    names = [f"request_{name}" for name in ("ending", "attempts", "fallback", "latency_ms", "cost")]
-    exported = [
-        (call["unit_id"], (call["called_at"] - BEGIN).total_seconds(), *map(call.get, names))
-        for call in pq.read_table(tmp_path / "calls.parquet").to_pylist()
-        if call["request_ending"]
-    ]
-    assert sorted(exported) == rows(
-        drawn.requests, "unit", "start", "ending", "attempts", "fallback", "latency", "cost"
-    )
+def test_the_export(drawn, tmp_path):
+    (exported := Exported(drawn.play, tmp_path / "tables")).run()
+    columns = "unit_id, ending, attempts, fallback_used, latency_ms, cost"
+    found = exported.ask(f"FROM requests SELECT {columns}")
+    expected = map(attrgetter("unit", "ending", "attempts", "fallback", "latency", "cost"), drawn.requests)
+    assert Counter(found) == Counter(expected)
 
 
 @pytest.mark.nightly

@@ -5,12 +5,9 @@ import json
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import closing
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, get_args
 
-import msgspec
-import pyarrow.parquet as pq
 import pytest
 
 import evidence_client
@@ -20,7 +17,6 @@ from cli.main import COMMANDS, load_command
 from contracts.events import json_schema
 from evidence_client import growthbook, openfeature, optimizely, statsig
 from operations.relay.metrics import RELAY_METRICS
-from operations.results.export import ExportDestination, FlagExport
 from operations.schemas import flag_file_schema
 from pipeline.runtime.settings import describe_settings
 from pipeline.telemetry.metrics import METRICS
@@ -193,17 +189,6 @@ def test_the_python_api_keeps_its_names_and_columns(lake: Path) -> None:
         things[f"api {kind.__name__}"] = public | {name for name in members(kind) if "." in name}
     metrics = opened.readout(CONTRACT.flag_key).metrics
     assert_kept(things | {"api metrics": {f"{column.name} {column.type}" for column in metrics.schema}})
-
-
-@pytest.mark.slow
-def test_exported_results_keep_their_columns(lake: Path, tmp_path: Path) -> None:
-    destination = ExportDestination(str(tmp_path), str(lake))
-    exported = FlagExport(str(lake), CONTRACT.flag_key, destination).run(datetime.now(UTC))
-    schemas = {table: pq.read_schema(f"{exported.directory}/{table}.parquet") for table in exported.rows}
-    assert_kept(
-        {f"results {name}": [f"{each.name} {each.type}" for each in schema] for name, schema in schemas.items()}
-    )
-    assert_fields_kept("export results", [msgspec.to_builtins(exported)])
 
 
 def members(exported: Any) -> Iterator[str]:

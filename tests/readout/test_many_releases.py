@@ -2,16 +2,13 @@
 
 import random
 import re
-from datetime import UTC, datetime
 
 import msgspec
-import pyarrow.parquet as pq
 import pytest
 
 from contracts.durations import DAY, HOUR
 from contracts.times import to_microseconds
 from contracts.wire.partitioners import murmur2_partition
-from operations.results.export import ExportDestination, FlagExport
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observe.lake import observe, observe_snapshot
@@ -265,28 +262,6 @@ def test_a_past_test_survives_its_variation_and_is_unknown_without_its_events(tm
         result = readout(observe(tmp_path, "route", at(22), experiment="first"))
         assert result.next_step is None
         assert "unknown" in explanation.summary(result)
-
-
-@pytest.mark.nightly
-def test_a_repeated_export_equals_a_first_export(tmp_path):
-    def export(folder):
-        destination = ExportDestination(str(tmp_path / folder), str(play.root))
-        written = FlagExport(str(play.root), "route", destination, "daily").run(datetime.now(UTC)).written
-        return written, pq.read_table(tmp_path / folder / "route/calls").to_pylist()
-
-    play = Play(tmp_path / "lake")
-    play.expose(2, "slow", "control", eventId="call")
-    play.traffic(0, 10, 40)
-    play.work()
-    export("repeated")
-
-    play.send("outcomes", 10, "slow", "control", event="done", solved=True, eventId="call")
-    play.traffic(10, 11, 4)
-    play.work()
-    written, calls = export("repeated")
-    days = [f"calls/{at(day).date()}.parquet" for day in (2, 9, 10)]  # 9 has closed
-    assert written == ["units.parquet", *days, "segments.parquet", "metrics.parquet"]
-    assert calls == export("first")[1]
 
 
 def test_an_event_is_found_although_its_window_began_days_earlier(tmp_path):

@@ -79,7 +79,7 @@ def test_the_page_on_forgetting_names_the_folders_that_may_keep_an_id():
 
 def test_a_write_to_an_undeclared_folder_is_noticed(monkeypatch):
     monkeypatch.setattr(exports, "Folder", type("Folder", (), {"EXPORTS": "notes"}))
-    exports.record_export(MemoryStorage(), exports.ResultsExport("s3://results"))
+    exports.record_export(MemoryStorage(), exports.TablesExport("s3://tables", "delta", 0))
     assert undeclared_writes.pop().startswith("sinks.exports has written notes/")
 
 

@@ -13,10 +13,10 @@ import pyarrow as pa
 from contracts.durations import Duration, Instant
 from contracts.times import to_microseconds
 from operations.readouts.compute import choose_engine
-from operations.results.tables import metrics_table
+from operations.results.tables import metrics_table, segments_table
 from operations.table_export.comparisons.experiments import Experiment, SeenWatermark
 from operations.table_export.destination.table import write_file
-from operations.table_export.specs import UNIT_METRICS, UNITS, TableSpec
+from operations.table_export.specs import SEGMENTS, UNIT_METRICS, UNITS, TableSpec
 from pipeline.runtime.settings import Settings
 from readout.decide.assessment import state_of
 from readout.decide.explain.explanation import headline, summary
@@ -95,6 +95,7 @@ class ComparisonTask:
         paths = {
             UNITS.name: self._write(UNITS, digest, _with_texts(unit_tables, state=observed.phase)),
             UNIT_METRICS.name: self._write(UNIT_METRICS, digest, _read_values(population, observed, result)),
+            SEGMENTS.name: self._write(SEGMENTS, digest, [segments_table(result)]),
         }
 
         state = state_of(history.contract, observed)

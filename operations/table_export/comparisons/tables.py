@@ -1,10 +1,10 @@
-"""The tables `units` and `unit_metrics`, which have a file per experiment, and `results`."""
+"""The tables `units`, `unit_metrics` and `segments`, which have a file per experiment, and `results`."""
 
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final, Literal
+from typing import Literal
 
 from msgspec import structs
 
@@ -19,15 +19,13 @@ from operations.table_export.comparisons.experiments import Experiment, Exported
 from operations.table_export.comparisons.results_file import ResultsFile
 from operations.table_export.destination.folder import TableDestination, scratch_directory
 from operations.table_export.lake_state import LakeState
-from operations.table_export.specs import RESULTS, UNIT_METRICS, UNITS
+from operations.table_export.specs import RESULTS, SEGMENTS, UNIT_METRICS, UNITS, TableSpec
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.snapshot import list_snapshot
 from sinks.storage import location_of, open_storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
-
-_UNIT_TABLES: Final = (UNITS, UNIT_METRICS)
 
 Speed = Literal["quick", "slow", "any"]
 """Which comparisons a lane computes. A lane for `any` speed also lets no slow comparison wait."""
@@ -68,7 +66,7 @@ class _Survey:
 
 
 class ComparisonsExport:
-    """Brings the three tables up to date, any number of times. Each lane may run in a thread of its own."""
+    """Brings these tables up to date, any number of times. Each lane may run in a thread of its own."""
 
     def __init__(self, settings: Settings, destination: TableDestination, clock: Callable[[], Instant]) -> None:
         self._settings = settings
@@ -145,7 +143,7 @@ class ComparisonsExport:
             overdue = {key for key, reflected in self._read_erasures(results).items() if is_overdue(reflected)}
             if not overdue:
                 return []
-            for spec in _UNIT_TABLES:
+            for spec in self._unit_tables:
                 existing = self._destination.tables[spec.name].files().keys()
                 self._destination.update(spec, existing, {}, kept=existing - overdue)
             for key in overdue & results.experiments.keys():
@@ -153,16 +151,21 @@ class ComparisonsExport:
             self._publish_results(results)
         return sorted(results.experiments[key].experiment_key if key in results.experiments else key for key in overdue)
 
+    @property
+    def _unit_tables(self) -> list[TableSpec]:
+        """The tables with a file per experiment. All may name a unit, if only as the value of an attribute."""
+        return [spec for spec in (UNITS, UNIT_METRICS, SEGMENTS) if spec.name in self._destination.tables]
+
     def _read_erasures(self, results: ResultsFile) -> dict[str, str | None]:
         """Return `erasures` by the key of the files."""
-        keys = (self._destination.tables[spec.name].files().keys() - {spec.empty_key} for spec in _UNIT_TABLES)
+        keys = (self._destination.tables[spec.name].files().keys() - {spec.empty_key} for spec in self._unit_tables)
         unknown: dict[str, str | None] = dict.fromkeys(set[str]().union(*keys))
         return unknown | {key: record.erasure for key, record in results.experiments.items()}
 
     def _survey(self) -> _Survey:
         tables = self._destination.tables
         records = ResultsFile.read(tables[RESULTS.name]).experiments
-        files = [tables[spec.name].files() for spec in _UNIT_TABLES]
+        files = [tables[spec.name].files() for spec in self._unit_tables]
 
         survey = _Survey(LakeState.read(self._storage))
         survey.experiments = {experiment.file_key: experiment for experiment in self._read_experiments(survey)}
@@ -183,7 +186,9 @@ class ComparisonsExport:
 
     def _read_experiments(self, survey: _Survey) -> Iterator[Experiment]:
         contracts = stored_contracts(self._storage, newest_manifests(self._storage))
-        newest = {contract.flag_key: contract for contract in contracts}
+        newest = {
+            contract.flag_key: contract for contract in contracts if self._destination.has_flag(contract.flag_key)
+        }
         for flag_key, inputs in self._inputs.read(newest.values(), self._clock()).items():
             try:
                 snapshot = list_snapshot(self._storage, flag_key)
@@ -220,7 +225,7 @@ class ComparisonsExport:
         It reads the tables anew, since another lane or export may have changed them after the survey.
         """
         results = ResultsFile.read(self._destination.tables[RESULTS.name])
-        for spec in _UNIT_TABLES:
+        for spec in self._unit_tables:
             existing = self._destination.tables[spec.name].files().keys()
             new = {key: files.paths[spec.name] for key, (_, files) in computed.items()}
             self._destination.update(spec, existing, new, kept=existing - survey.obsolete)

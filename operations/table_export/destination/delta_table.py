@@ -92,6 +92,11 @@ class DeltaFiles:
             for key, (name, size, file) in self._listed.items()
         }
 
+    def paths(self) -> list[str]:
+        with self._translated_errors():
+            log = find_log(self._location)
+            return sorted(self._path(file.name) for file in _listed_files(log).values()) if log else []
+
     def foreign(self) -> list[str]:
         """See `Table.foreign`. Readers of the log never see these files."""
         self.files()

@@ -1,6 +1,7 @@
 """The folder or bucket prefix of the tables. A marker file names the tables, their lake and their format."""
 
 import logging
+import shlex
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
@@ -13,13 +14,12 @@ import msgspec
 
 from contracts.durations import Instant
 from contracts.errors import SettingsError
-from operations.results.export import ExportDestination
 from operations.table_export.destination.cache_file import CACHE_FOLDER
 from operations.table_export.destination.parquet_table import ParquetTable
-from operations.table_export.destination.place import has_files, top_names
+from operations.table_export.destination.place import ExportDestination, has_files, top_names
 from operations.table_export.destination.table import Table, write_file
 from operations.table_export.specs import OPTIONAL_TABLES, TABLES, TableSpec
-from sinks.exports import TableFormat
+from sinks.exports import TableFormat, flag_options
 from sinks.extras import install_hint
 from sinks.storage import LocalStorage, is_bucket
 from sinks.storage.temporary import process_directory
@@ -38,6 +38,7 @@ class _Marker(msgspec.Struct, frozen=True):
     format: str
     tables: list[str] = []
     """The tables that an export has claimed. Version 0.13.0 lists none."""
+    flags: list[str] = []
 
 
 class TableDestination:
@@ -49,10 +50,13 @@ class TableDestination:
         table_format: TableFormat,
         clock: Callable[[], Instant],
         new_id: Callable[[], str],
+        flags: Collection[str] = (),
     ) -> None:
         """Read and write nothing yet. Raises SettingsError if the format cannot be used."""
         self.place = place
         self.format = table_format
+        self.flags = sorted({*flags})
+        """The only flags that the tables have; empty for all flags."""
         # Polars fails on a table's folder that has a half-written file, even a hidden one.
         directory = Path(place.place)
         self.storage = place.storage if is_bucket(place.place) else LocalStorage(directory, drafts=directory)
@@ -75,8 +79,12 @@ class TableDestination:
         """The tables that this export writes, by name."""
         return {name: table for name, table in self._tables.items() if name not in (self._skipped or ())}
 
+    def has_flag(self, flag_key: str | None) -> bool:
+        """Return whether the tables have a flag's rows. An event without a flag may belong to any."""
+        return not self.flags or flag_key is None or flag_key in self.flags
+
     def claim(self, lake_id: str) -> None:
-        """Mark the place and the tables. Raises SettingsError unless it is empty or for this lake and format."""
+        """Mark the place and its tables. Raises SettingsError unless it is empty or for this lake, format and flags."""
         found = self._read_marker()
         if found is None:
             others = [name for name in self._top_names() if name not in self._own_names]
@@ -84,16 +92,27 @@ class TableDestination:
             if found is None and others:
                 raise self._error(f"has other files, such as {others[0]}", "name an empty folder")
 
-        marker = found or _Marker(lake_id, self.format)
+        marker = found or _Marker(lake_id, self.format, flags=self.flags)
         if marker.lake_id != lake_id:
             raise self._error("has the tables of another lake", "name another folder, or delete this one")
         if marker.format != self.format:
             fix = f"add --format {marker.format}, or name another folder"
             raise self._error(f"has tables in the format {marker.format}", fix)
+        if marker.flags != self.flags:
+            fix = f"write {shlex.join(flag_options(marker.flags))}" if marker.flags else "leave out --flag"
+            raise self._error(
+                f"has the tables of {', '.join(marker.flags) or 'all flags'}", f"{fix}, or name another folder"
+            )
 
         self._claim_tables(marker)
         # If the place is emptied during a round, these come back before the marker.
         self._own_names.update(self.tables, [CACHE_FOLDER, ERASURE_FILE])
+
+    def claimed_table(self, name: str) -> Table | None:
+        """Return a table for reading; None if no export has written it here."""
+        marker = self._read_marker()
+        is_own = marker and (name in marker.tables or all(spec.name != name for spec in OPTIONAL_TABLES))
+        return self._tables[name] if is_own else None
 
     def is_empty(self) -> bool:
         return self._read_marker() is None and not self._top_names()

@@ -38,6 +38,10 @@ class ParquetTable:
         described = self._describe_all(list_files(self._place, self.spec.name))
         return {key: file for key, (_, file) in described.items() if file is not None}
 
+    def paths(self) -> list[str]:
+        names = list_files(self._place, self.spec.name)
+        return [self._name(key) for name in sorted(names) if FILE_KEY.fullmatch(key := name.removesuffix(_EXTENSION))]
+
     def foreign(self) -> list[str]:
         """See `Table.foreign`. A name alone proves nothing: `snapshot-202606011230` could be an experiment's key."""
         listing = list_files(self._place, self.spec.name)

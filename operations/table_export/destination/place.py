@@ -1,4 +1,4 @@
-"""The reads of a destination that `Storage` lacks, because no lake needs them."""
+"""A destination, and the reads of it that `Storage` lacks, because no lake needs them."""
 
 # ruff: noqa: PLC0415 - buckets are an extra
 
@@ -8,8 +8,28 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from contracts.errors import StorageUnavailable
-from sinks.storage import is_bucket
+from contracts.errors import SettingsError, StorageUnavailable
+from sinks.storage import Storage, is_bucket, location_of, open_location
+
+
+class ExportDestination:
+    """A directory or bucket prefix outside of the lake."""
+
+    def __init__(self, place: str, lake: str) -> None:
+        """Validate the destination without writing to it. Raises SettingsError if it cannot be used."""
+        if not place:
+            raise SettingsError("--to is empty; name a directory, or a bucket such as s3://evidence/analytics")
+        self.as_given = place.rstrip("/")
+        self.place = _resolve_location(place)
+        if f"{self.place}/".startswith(f"{_resolve_location(lake)}/"):
+            raise SettingsError(f"--to {place} is inside the lake; name a location outside the lake")
+        if not is_bucket(place) and Path(self.place).is_file():
+            raise SettingsError(f"--to {place} is a file; name a directory")
+        try:
+            self.storage: Storage = open_location(self.place)
+        except SettingsError as error:
+            # The storage's errors name the lake's setting, but this location comes from `--to`.
+            raise SettingsError(str(error).replace("EVIDENCE_LAKE=", "--to ")) from None
 
 
 class ListedFile(NamedTuple):
@@ -60,6 +80,11 @@ def read_tail(place: str, name: str, count: int) -> bytes:
     with Path(place, name).open("rb") as file:
         file.seek(max(os.fstat(file.fileno()).st_size - count, 0))
         return file.read()
+
+
+def _resolve_location(place: str) -> str:
+    """Return a bucket's normalized URL, or a directory's absolute path."""
+    return location_of(place) if is_bucket(place) else str(Path(place).expanduser().resolve())
 
 
 def _list(place: str, folder: str) -> Iterator[tuple[str, ListedFile]]:

@@ -42,6 +42,9 @@ class Table(Protocol):
     def files(self) -> dict[str, TableFile]:
         """Return the files that readers see now."""
 
+    def paths(self) -> list[str]:
+        """Return the paths in the destination of the files that readers see now. It writes nothing."""
+
     def foreign(self) -> list[str]:
         """Return the files among the table's rows that no export has written, and that an export will never delete."""
 

@@ -26,6 +26,7 @@ from operations.table_export.rows.call_tables import call_tables
 from operations.table_export.rows.calls import CallPiece
 from operations.table_export.rows.hour_rows import divide_by_hour
 from operations.table_export.specs import EVENTS, TableSpec
+from sinks.formats.arrays import DictionaryColumn
 from sinks.storage import open_storage
 from unit_metrics.tasks.progress import Progress
 from unit_metrics.tasks.reader import LakePart
@@ -145,7 +146,7 @@ class HourWriter:
         match first.rows:
             case FromLake(read):
                 lake = LakePart(self.lake, self.plan.files_for(first, hours))
-                computed = [(first.spec, read(lake, hours, self.plan.known))]
+                computed = [(first.spec, map(self._of_own_flags, read(lake, hours, self.plan.known)))]
                 damages = [damage for damage in self.plan.damage if first in damage.tables]
             case FromCalls():
                 calls, has_current_events = self._read_calls(first, hours, scratch)
@@ -163,6 +164,11 @@ class HourWriter:
                     path = scratch / f"{spec.name}-{hour}.parquet"
                     write_file(path, spec, self._planned[table][hour] if has_current_events else "", pieces)
                     yield table, hour, path
+
+    def _of_own_flags(self, rows: pa.RecordBatch) -> pa.RecordBatch:
+        if not self.destination.flags:
+            return rows
+        return rows.filter(DictionaryColumn.encode(rows["flag_key"]).where(self.destination.has_flag))
 
     def _read_calls(self, table: HourlyTable, hours: Sequence[int], scratch: Path) -> tuple[Shares[CallPiece], bool]:
         """Return the calls of some hours, and whether their events were the planned ones, and not another export's."""

@@ -1,7 +1,6 @@
 """`evidence export tables`: its output, its refusals, its process, and what other commands say of it."""
 
 import json
-import shlex
 import signal
 import threading
 import urllib.request
@@ -41,8 +40,8 @@ def play(tmp_path):
     return play
 
 
-def export(play, *options, command="tables"):
-    return run_here({"EVIDENCE_LAKE": str(play.root)}, "export", command, *map(str, options))
+def export(play, *options):
+    return run_here({"EVIDENCE_LAKE": str(play.root)}, "export", "tables", *map(str, options))
 
 
 def advice(play):
@@ -182,20 +181,18 @@ def test_a_bucket_gets_the_tables_once(play, bucket_lake, table_format):
         assert len(pa.table(DeltaTable(f"{bucket_lake}/units", storage_options=STORAGE_OPTIONS).scan())) == 3
 
 
-def test_forget_repeats_the_options_of_an_export_of_results(play, tmp_path):
-    command = f"evidence export results --to {shlex.quote(str(tmp_path / 'my results'))}"
-    play.storage.replace("exports/old.txt", bytes(tmp_path / "my results"))
-    assert advice(play) == [f"run: {command}, with the same --flag and --calls as before"]
+def test_forget_names_the_folders_that_export_results_wrote(play, tmp_path):
+    play.storage.replace("exports/oldest.txt", bytes(tmp_path))
+    for name, place in {"same": tmp_path, "other": "s3://results"}.items():
+        record = {"type": "results", "place": str(place), "calls": {"route": "none"}}
+        play.storage.replace(f"exports/{name}.json", json.dumps(record).encode())
+    assert advice(play) == ["delete the flags' folders, which no command updates"] * 2
 
-    export(play, "--to", tmp_path / "my results", "--flag", "route", "--calls", "none", command="results")
-    others = f"run: {command}, with the same --flag and --calls as before"
-    assert advice(play) == [f"run: {command} --flag route --calls none", others]
-    play.storage.delete("exports/old.txt")
-    assert advice(play) == [f"run: {command} --flag route --calls none"]
 
-    play.storage.replace("exports/old.txt", bytes(tmp_path / "my results"))
-    export(play, "--to", tmp_path / "my results", command="results")
-    assert advice(play) == [f"run: {command}"]
+@pytest.mark.parametrize(("to", "said"), [("lake/../lake/tables", "inside the lake"), ("file", "is a file")])
+def test_a_destination_in_the_lake_or_a_file_is_refused(play, tmp_path, to, said):
+    (tmp_path / "file").touch()
+    assert said in export(play, "--to", tmp_path / to).stderr
 
 
 @pytest.mark.nightly

@@ -24,7 +24,6 @@ from operations.table_export.lake_state import read_erasure
 from signals.store import SignalStore
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractStore
-from sinks.exports import read_exports, record_results_export
 from sinks.relay_losses import RelayLosses, write_relay_losses
 from sinks.snapshot import list_snapshot
 from sinks.storage import LocalStorage
@@ -603,16 +602,6 @@ def test_a_folder_that_is_emptied_during_a_round_is_claimed_again(exported):
 
     exported.run()
     assert exported.anew().run() == []
-
-
-def test_both_kinds_of_export_to_one_place_stay_known(exported):
-    exported.run()
-    record_results_export(exported.play.storage, str(exported.folder), ["route"], "none")
-    exported.run()
-    assert [type(export).__name__ for export in read_exports(exported.play.storage)] == [
-        "ResultsExport",
-        "TablesExport",
-    ]
 
 
 @pytest.mark.nightly

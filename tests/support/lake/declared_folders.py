@@ -22,8 +22,7 @@ from tests.support.lake.memory_storage import MemoryStorage
 _DECLARED: Final = frozenset({*Folder, LAKE_FILE})
 _PRODUCT: Final = ("cli.", "operations.", "pipeline.", "readout.", "responder.", "signals.", "sinks.", "unit_metrics.")
 _WRITES_ANY_NAME: Final = (
-    "operations.results.export",  # its destination is no lake
-    "operations.table_export.",  # the same
+    "operations.table_export.",  # its destination is no lake
     "sinks.formats.",  # their callers choose the names, and may be tests
 )
 

@@ -1,0 +1,64 @@
+"""Lets a query of the lake read the exported tables by name."""
+
+from typing import Final
+
+import duckdb
+
+from contracts.durations import Instant
+from contracts.errors import EvidenceError
+from contracts.text.formatting import duration
+from operations.table_export.destination.folder import TableDestination
+from operations.table_export.destination.place import ExportDestination
+from operations.table_export.specs import TABLES
+from sinks.exports import TablesExport, read_exports
+from sinks.sql_text import string_list
+from sinks.storage import is_bucket, open_storage
+
+TABLE_NAMES: Final = frozenset(spec.name for spec in TABLES)
+
+_PROTOCOL: Final = "exported"  # DuckDB has one file system for each protocol, and the lake's may be of another bucket
+
+
+def create_table_view(connection: duckdb.DuckDBPyConnection, lake: str, name: str, now: Instant) -> str:
+    """Create a view of an exported table, and return a sentence on where it is, and how old. Raises EvidenceError."""
+    export = _choose_export(lake, name)
+    destination = TableDestination(ExportDestination(export.place, lake), export.format, lambda: now, str)
+    table = destination.claimed_table(name)
+    paths = table.paths() if table else []
+    if not paths:
+        command = f"evidence export tables --to {export.place}"
+        raise EvidenceError(f"the export in {export.place} has no table {name} on this machine; run: {command}")
+
+    root = export.place
+    if is_bucket(root):
+        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
+
+        files = BucketFiles(root, protocol=_PROTOCOL)
+        root = files.url
+        if not connection.filesystem_is_registered(_PROTOCOL):
+            connection.register_filesystem(files)
+
+    [spec] = (spec for spec in TABLES if spec.name == name)
+    sources = string_list(f"{root}/{path}" for path in paths)
+    options = f"union_by_name = true, hive_partitioning = {spec.is_daily}"
+    connection.execute(f"CREATE TEMP VIEW {name} AS FROM read_parquet({sources}, {options})")
+    return _describe(export, name, now)
+
+
+def _choose_export(lake: str, name: str) -> TablesExport:
+    """Return the most recent export, and one of all flags if there is any."""
+    exports = [export for export in read_exports(open_storage(lake)) if isinstance(export, TablesExport)]
+    if not exports:
+        raise EvidenceError(
+            f"{name} is an exported table, and this lake has no export; run: evidence export tables --to DIR"
+        )
+    return max(exports, key=lambda export: (not export.flags, export.complete_through or 0, export.seen_at))
+
+
+def _describe(export: TablesExport, name: str, now: Instant) -> str:
+    flags = f", which has only {', '.join(export.flags)}" if export.flags else ""
+    if export.complete_through:
+        age = f"complete until {duration(max(now - export.complete_through, 0))} ago"
+    else:
+        age = f"last updated {duration(max(now - export.seen_at, 0))} ago, and not known to be complete"
+    return f"{name} is from the export in {export.place}{flags}; {age}"
