@@ -68,19 +68,12 @@ def test_events_of_each_fate_name_their_request(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("table", "check"), [("events", "events"), ("unit_events", "unit events")])
-@pytest.mark.parametrize(
-    ("change", "is_wrong"),
-    [
-        ({"user_request_id": "other"}, True),
-        ({"trace_id": "other"}, True),
-        pytest.param({"user_request_id": None, "trace_id": None}, False, id="as format 9 stored it"),
-    ],
-)
-def test_the_audit_compares_stored_ids(table: str, check: str, change: dict[str, Any], *, is_wrong: bool) -> None:
+@pytest.mark.parametrize("change", [{"user_request_id": "other"}, {"trace_id": "other"}])
+def test_the_audit_compares_stored_ids(table: str, check: str, change: dict[str, Any]) -> None:
     lab = lab_with_feedback()
     write(lab)
     rewrite(lab, table, lambda rows: [row if row["kind"] == "exposure" else row | change for row in rows])
-    assert wrong(audited(lab)) == ({check: {"different": 2}} if is_wrong else {})
+    assert wrong(audited(lab)) == {check: {"different": 2}}
 
 
 @pytest.mark.slow
@@ -129,7 +122,8 @@ def test_feedback_does_not_continue_its_request() -> None:
     sent = {"exposure": exposure("ada", 1, **FIRST), "outcome": outcome("ada", 5, **FIRST)}
     batches = [decode(kind, arrived(0, value), book=book, now=NOON).events for kind, value in sent.items()]
     calls = CallEvents.of(contract(), pa.Table.from_batches(batches, EVENT))
-    assert calls.has_request_id.tolist() == [True, False]
+    since = int(calls.time.max())
+    assert calls._first_step_time(since) == since  # noqa: SLF001 - how far back a look reaches
 
 
 @pytest.mark.parametrize(

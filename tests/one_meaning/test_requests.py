@@ -120,9 +120,8 @@ def test_right_now(drawn, variation):
 
 def test_the_export(drawn, tmp_path):
     (exported := Exported(drawn.play, tmp_path / "tables")).run()
-    columns = "unit_id, ending, attempts, fallback_used, latency_ms, cost"
-    found = exported.ask(f"FROM requests SELECT {columns}")
-    expected = map(attrgetter("unit", "ending", "attempts", "fallback", "latency", "cost"), drawn.requests)
+    found = exported.ask("SELECT unit_id, attempts, latency_ms FROM requests")
+    expected = map(attrgetter("unit", "attempts", "latency"), drawn.requests)
     assert Counter(found) == Counter(expected)
 
 

@@ -209,10 +209,13 @@ class DeltaFiles:
             log.alter.set_table_properties(new_properties)
 
     def _list(self) -> dict[str, ListedFile]:
-        return {name: file for name, file in list_files(self._place, self.spec.name).items() if name not in GUARDS}
+        return {
+            name: file for name, file in list_files(self._place, self.spec.name).items() if not name.endswith(GUARDS)
+        }
 
     def _add_guards(self) -> None:
-        for name in map(self._path, GUARDS):
+        in_a_day = [f"dt=1970-01-01/{GUARDS[0]}"] if self.spec.is_daily else []  # for patterns such as dt=*/*.parquet
+        for name in map(self._path, [*GUARDS, *in_a_day]):
             if not self._storage.exists(name):
                 self._storage.replace(name, _GUARD)
 

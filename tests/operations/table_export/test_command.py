@@ -56,7 +56,7 @@ def test_it_prints_the_rows_of_each_table(play, tmp_path, monkeypatch):
         "directory": "out",
         "format": "parquet",
         "rows": {"events_once": 6, "units": 3, "unit_metrics": 4, "results": 2}
-        | {"requests": 3, "model_calls": 3, "facts": 2, "record_problems": 0},
+        | {"requests": 3, "model_calls": 3, "facts": 2, "record_problems": 0, "segments": 0},
         "complete_through": None,
         "problems": [],
     }
@@ -124,7 +124,7 @@ def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play
 
     done = export(play, *options)
     rows = json.loads(done.stdout)["rows"]
-    assert (done.returncode, len(rows), rows["events_once"], name in rows) == (0, 7, 4, False)
+    assert (done.returncode, len(rows), rows["events_once"], name in rows) == (0, 8, 4, False)
     assert f"skipped the table {name}" in caplog.text
     assert ([*out.glob(f"{name}/**/*")], (out / path).read_text()) == (before, "mine")
 
@@ -174,9 +174,8 @@ def test_a_bucket_gets_the_tables_once(play, bucket_lake, table_format):
     assert json.loads(export(play, *options).stdout)["rows"]["events_once"] == 6
     assert open_storage(bucket_lake).versions("events_once") == written
 
-    assert "has other files, such as dt=" in export(play, "--to", f"{bucket_lake}/events_once").stderr.replace(
-        "_delta_log", "dt="
-    )
+    first = "READ-THIS-TABLE-AS-DELTA" if table_format == "delta" else "dt="
+    assert f"has other files, such as {first}" in export(play, "--to", f"{bucket_lake}/events_once").stderr
     if table_format == "delta":
         assert len(pa.table(DeltaTable(f"{bucket_lake}/units", storage_options=STORAGE_OPTIONS).scan())) == 3
 
@@ -218,10 +217,10 @@ def test_the_process_follows_the_lake_serves_its_metrics_and_stops(play, tmp_pat
     with running(
         variables, "export", "tables", "--to", str(exported.folder), "--every", "1s", log=tmp_path / "log"
     ) as child:
-        until(lambda: exported.folder.is_dir() and len(exported.files_with("cy_99")) == 3, 120)
+        until(lambda: exported.folder.is_dir() and len(exported.files_with("cy_99")) == 4, 120)
         play.call(2.2, "dan_11", "candidate")
         play.work()
-        until(lambda: len(exported.files_with("dan_11")) == 3, 120)
+        until(lambda: len(exported.files_with("dan_11")) == 4, 120)
         assert json.loads(get("livez"))["live"]
         assert "evidence_export_problems 0.0" in get("metrics")
         assert advice(play)[0].startswith("nothing")

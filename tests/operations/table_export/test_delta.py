@@ -67,6 +67,8 @@ def test_a_pattern_for_parquet_files_fails_with_a_hint(exported, is_vacuumed):
 
     assert (exported.run(), exported.result.problems) == ([], [])
     assert exported.ask("SELECT count(*) FROM requests") == [(4,)]
+    with pytest.raises(duckdb.Error, match="READ-THIS-TABLE-AS-DELTA"):
+        duckdb.read_parquet(f"{exported.folder}/requests/dt=*/*.parquet").fetchall()
     with pytest.raises(OSError, match="READ-THIS-TABLE-AS-DELTA"):
         pq.read_table(exported.folder / "requests")  # as pandas does
 

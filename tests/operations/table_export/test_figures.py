@@ -74,7 +74,10 @@ def test_a_flag_file_without_metrics_has_its_units(tmp_path):
     exported.run()
     assert dict(exported.ask("SELECT variation, count(*) FROM units GROUP BY ALL")) == units
     of_join = {"requests": 20, "model_calls": 20, "facts": 0, "record_problems": 0}
-    assert exported.result.rows == {"events_once": 40, "units": 20, "unit_metrics": 0, "results": 0} | of_join
+    assert (
+        exported.result.rows
+        == {"events_once": 40, "units": 20, "unit_metrics": 0, "results": 0, "segments": 0} | of_join
+    )
 
 
 @pytest.mark.nightly
