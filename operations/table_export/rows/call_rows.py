@@ -78,6 +78,8 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table
     reported = DictionaryColumn.encode(calls["reported_model"])
     is_unanswered = is_set(calls["failed"]) | is_set(pc.equal(calls["ending"], "cancelled"))
     marks = DictionaryColumn.encode(pa.array(is_unanswered * CallMark.UNANSWERED.value))
+    model = naming.zip_with(reported, marks).map_to_strings(partial(_name_model, rules))
+    is_unknown_helper = is_set(calls["is_helper"]) & reported.where(lambda name: name in {None, UNNAMED})
     shared = merged.select([*_IDS, "variations", "attributes"])
     if len(attempt) != len(merged) or not is_run_start(attempt).all():
         shared = shared.take(attempt)
@@ -85,7 +87,7 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table
     columns = {name: table[name] for table in (shared, calls) for name in table.column_names} | {
         "called_at": pa.array(merged["time"].to_numpy()[attempt], TIMESTAMP),
         "step": np.arange(len(attempt)) - first_call + 1,
-        "model": naming.zip_with(reported, marks).map_to_strings(partial(_name_model, rules)),
+        "model": pc.if_else(is_unknown_helper, None, model),  # a variation plans only the model that answers
         "reported_model": reported.map_to_strings(lambda name: None if name == UNNAMED else name),
         **{name: as_counts(calls[name].to_numpy()) for name in TOKEN_COLUMNS},
     }

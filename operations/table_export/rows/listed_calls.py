@@ -7,7 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
-from sinks.formats.arrays import Integers, as_array, is_run_start
+from sinks.formats.arrays import Booleans, Integers, as_array, is_run_start
 from unit_metrics.kernel.arrays import Floats
 
 _FIELDS: Final = {
@@ -43,7 +43,7 @@ def read_listed(lists: pa.ChunkedArray, totals: Floats) -> tuple[Integers, pa.Ta
     """Return the calls in some lists, and the number of each call's list. `totals` are their outcomes' costs, or NaN.
 
     A total counts, also if its list adds up to another amount, as after a correction. The difference goes to the last
-    call that is unpriced but did not fail, or else to the last call.
+    call that is unpriced but did not fail. Without such a call, or if the total is lower, the prices are scaled to it.
     """
     parsed = _parse(lists)
     number = pc.list_parent_indices(parsed).to_numpy()
@@ -52,16 +52,26 @@ def read_listed(lists: pa.ChunkedArray, totals: Floats) -> tuple[Integers, pa.Ta
     ending = columns["ending"].fill_null("answered")
     failed = pc.is_in(ending, pa.array(["failed", "empty"]))  # as the clients mark an exposure
 
-    cost = columns["cost"].to_numpy(zero_copy_only=False, writable=True)
-    difference = (totals - np.bincount(number, np.nan_to_num(cost), len(totals)))[number]
-    rows = np.flatnonzero(np.abs(difference) > _ROUNDING)
-    is_unpriced = np.isnan(cost[rows]) & ~np.asarray(failed)[rows]
-    rows = rows[np.lexsort([-rows, ~is_unpriced, number[rows]])]
-    rows = rows[is_run_start(number[rows])]
-    cost[rows] = np.nan_to_num(cost[rows]) + difference[rows]
-
+    cost = _fit_to_totals(columns["cost"].to_numpy(zero_copy_only=False), np.asarray(failed), number, totals)
     columns |= {"ending": ending, "failed": failed, "cost": pa.array(cost, from_pandas=True)}
     return number, pa.table(columns | {"is_helper": pc.coalesce(columns["is_helper"], pa.scalar(value=False))})
+
+
+def _fit_to_totals(cost: Floats, failed: Booleans, number: Integers, totals: Floats) -> Floats:
+    """Return costs that add up to the known totals, given the number of each call's list."""
+    listed = np.bincount(number, np.nan_to_num(cost), len(totals))[number]
+    difference = totals[number] - listed
+    differs = np.abs(difference) > _ROUNDING
+    is_unpriced = np.isnan(cost) & ~failed
+    has_unpriced = np.bincount(number, is_unpriced)[number] > 0
+    is_scaled = differs & (listed > 0) & ((difference < 0) | ~has_unpriced)
+    cost = cost * np.divide(totals[number], listed, out=np.ones(len(cost)), where=is_scaled)
+
+    rows = np.flatnonzero(differs & ~is_scaled)
+    rows = rows[np.lexsort([-rows, ~is_unpriced[rows], number[rows]])]
+    rows = rows[is_run_start(number[rows])]
+    cost[rows] = np.nan_to_num(cost[rows]) + difference[rows]
+    return cost
 
 
 def _parse(lists: pa.ChunkedArray) -> pa.ListArray:

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntFlag
+from itertools import chain
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -172,13 +173,21 @@ class RequestRules:
         if model is None or model == UNNAMED or (marks & CallMark.UNANSWERED and model == own[0].model_route):
             return _first_real_model(own[0])
 
-        routes = (*own, *(route for routes in self.planned.values() for route in routes))
-        names = [name for route in routes for name in (*route.models, route.model_route) if name]
-        if model in names:
+        reported = parse_model(model)
+        own_names = _names_for(model, own)
+        names = [*own_names, *_names_for(model, chain.from_iterable(self.planned.values()))]
+        # Responses omit their provider, so `gpt-4o` from a variation with `azure/gpt-4o` is not another's `gpt-4o`.
+        with_provider = [name for name in own_names if len(parse_model(name).provider) > len(reported.provider)]
+        if model in own_names or (model in names and not with_provider):
             return model
-        snapshot = parse_model(model).snapshot
-        undated = re.sub(f"[-@]{snapshot}", "", model, count=1) if snapshot else model
-        return next((name for name in names if re.fullmatch(model_name_pattern(name), model)), undated)
+        undated = re.sub(f"[-@]{reported.snapshot}", "", model, count=1) if reported.snapshot else model
+        return next(iter(names), undated)
+
+
+def _names_for(model: str, routes: Iterable[Route]) -> list[str]:
+    """Return the names in some routes that accept a reported model."""
+    names = (name for route in routes for name in (*route.models, route.model_route) if name)
+    return [name for name in names if name == model or re.fullmatch(model_name_pattern(name), model)]
 
 
 def _first_real_model(route: Route) -> str | None:

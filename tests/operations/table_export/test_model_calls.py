@@ -2,17 +2,22 @@
 # ruff: noqa: S311 - made-up events
 
 import json
+import math
 import os
 import random
 from functools import partial
 
+import numpy as np
+import pyarrow as pa
 import pytest
 
-from contracts.flags import load_contract
+from contracts.flags import Route, load_contract
 from contracts.wire.markers import VERSION_MARKER
 from operations.table_export.hours import backlog
 from operations.table_export.index.links import MAX_REQUEST_HOURS
 from operations.table_export.rows import call_reader
+from operations.table_export.rows.listed_calls import read_listed
+from operations.table_export.rows.request_rules import RequestRules
 from sinks.committing.contract_store import ContractStore
 from tests.support.exported_tables import Exported
 from tests.support.readout.releases import Play, at
@@ -185,8 +190,48 @@ def test_a_correction_brings_its_own_list_and_its_total_counts(service):
     for flag in ("route", "tone"):
         service.attempt(1, "r", flag=flag, eventId="e")
         service.bill(1 + SECOND, "r", 3, flag=flag, eventId="e.call", **calls)
-    assert correct(1, 5, **calls) == [(1,), (4,)]
+    assert correct(1, 6, **calls) == [(2,), (4,)]
     assert correct(2, 7) == [(7,)]
+
+
+@pytest.mark.parametrize(
+    ("prices", "total", "costs"),
+    [
+        ([9, 1], 5, [4.5, 0.5]),
+        ([9, 1], 0, [0, 0]),
+        ([8, None], 4, [4, None]),
+        ([None, 1], 10, [9, 1]),
+        ([0, 0], 3, [0, 3]),
+        ([9, None], math.nan, [9, None]),
+        ([], 0, []),
+    ],
+    ids=str,
+)
+def test_a_list_is_fitted_to_its_total_without_a_negative_cost(prices, total, costs):
+    text = json.dumps([{"estimatedCost": price} for price in prices])
+    _, calls = read_listed(pa.array([text]), np.array([total], float))
+    assert calls["cost"].to_pylist() == costs
+
+
+@pytest.mark.nightly
+def test_a_helper_without_a_name_is_not_booked_on_the_planned_model(service):
+    service.attempt(1, "r", eventId="e")
+    service.bill(1 + SECOND, "r", None, eventId="e.call", **listed({"helper": True, "ending": "failed"}, {}))
+    assert service.ask("SELECT model, failed FROM model_calls ORDER BY step") == [(None, True), ("gpt-4.1", False)]
+
+
+@pytest.mark.parametrize(
+    ("control", "candidate", "reported", "name"),
+    [
+        ("gpt-4o-2024-08-06", "azure/gpt-4o-2024-08-06", "gpt-4o-2024-08-06", "azure/gpt-4o-2024-08-06"),
+        ("openai/gpt-5", "openrouter/openai/gpt-5", "openai/gpt-5", "openrouter/openai/gpt-5"),
+        ("azure/gpt-5", "gpt-5", "azure/gpt-5", "azure/gpt-5"),
+        ("gpt-4o-2024-08-06", "gpt-4o", "gpt-4o-2024-08-06", "gpt-4o-2024-08-06"),
+    ],
+)
+def test_a_variation_keeps_its_provider_if_the_response_omits_it(control, candidate, reported, name):
+    rules = RequestRules(None, {"control": [Route(control)], "candidate": [Route(candidate)]}, frozenset(), {})
+    assert (rules.model_name("control", reported), rules.model_name("candidate", reported)) == (control, name)
 
 
 @pytest.mark.nightly
