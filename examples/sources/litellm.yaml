@@ -8,7 +8,8 @@ topic: litellm.logs
 x-assigned: &assigned
   metadata.requester_metadata.flagKey: {not: null}
 x-names: &names
-  eventId: litellm_call_id  # a call that is logged twice counts once; `id` repeats in cache hits and on some servers
+  # A call that is logged twice counts once. The proxy's retries and fallbacks share this ID, but begin later.
+  eventId: {from: litellm_call_id, append: startTime}
   unitId: metadata.requester_metadata.unitId
   flagKey: metadata.requester_metadata.flagKey
   variation: metadata.requester_metadata.variation

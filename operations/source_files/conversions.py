@@ -70,12 +70,19 @@ def make_field_finder(origin: FieldOrigin) -> Finder:
         find = partial(_find_unless_equal, find, make_finder([origin.unless]))
     if isinstance(origin, Conversion) and origin.minus is not None:
         find = partial(_find_difference, find, make_finder([origin.minus]))
+    if isinstance(origin, Conversion) and origin.append is not None:
+        find = partial(_find_joined, find, make_finder([origin.append]))
     return find
 
 
 def _find_unless_equal(find: Finder, find_other: Finder, record: Fields) -> object:
     value = find(record)
     return None if value == find_other(record) else value
+
+
+def _find_joined(find: Finder, find_other: Finder, record: Fields) -> str | None:
+    first, second = as_text(find(record)), as_text(find_other(record))
+    return f"{first}@{second}" if first and second else None
 
 
 def _find_difference(find: Finder, find_other: Finder, record: Fields) -> object:

@@ -93,6 +93,7 @@ class Conversion(_Block):
     otherwise: Constant | None = Field(None, description="Replaces the values that `map` lacks.")
     unless: RecordPath | None = Field(None, description="A path. If it has the same value, the field is left out.")
     minus: RecordPath | None = Field(None, description="The path of a number to subtract, such as a start time.")
+    append: RecordPath | None = Field(None, description="For `eventId`: the path of the ID's second part.")
     times: float | None = Field(None, description="Multiplies a number, such as 0.01 for cents.")
     scale: int | None = Field(
         None, ge=0, le=100, description="Reads a decimal in Base64 with this number of decimal places."
@@ -143,7 +144,7 @@ class EventEntry(_Block):
         for origin in self.fields.values():
             paths += paths_of(origin)
             if isinstance(origin, Conversion):
-                paths += filter(None, (origin.unless, origin.minus))
+                paths += filter(None, (origin.unless, origin.minus, origin.append))
         return paths
 
     @property
@@ -268,6 +269,8 @@ def _check_conversions(entry: EventEntry) -> Iterator[FieldProblem]:
             yield ("fields", name, "otherwise"), "requires map; put a default for absent values under set"
         if origin.zone is not None and name != "timestamp":
             yield ("fields", name, "zone"), "is only for timestamp; remove it"
+        if origin.append is not None and name != "eventId":
+            yield ("fields", name, "append"), "is only for eventId; remove it"
         if origin.minus is not None and (origin.scale is not None or name == "timestamp"):
             yield ("fields", name, "minus"), "cannot be used with scale or timestamp; remove it"
         if origin.scale is not None and (origin.map is not None or name == "timestamp"):

@@ -125,8 +125,17 @@ def test_the_litellm_example_has_a_right_or_unknown_bill(logged, metrics):
 def test_a_failure_in_litellm_has_its_cause_and_not_the_alias(model, route):
     error = {"error_class": "RateLimitError", "error_message": "a secret"}
     logged = {"status": "failure", "model": model, "model_group": "support", "error_information": error}
-    exposure, _ = valid_events("litellm", call_log(**logged, litellm_call_id="c1"))
-    assert (exposure.model_route, exposure.error_type, exposure.event_id) == (route, "RateLimitError", "c1")
+    exposure, _ = valid_events("litellm", call_log(**logged))
+    assert (exposure.model_route, exposure.error_type) == (route, "RateLimitError")
+
+
+def test_a_fallback_in_litellm_is_no_duplicate_of_its_failure():
+    def ids(**logged):
+        return [event.event_id for event in valid_events("litellm", call_log(**logged))]
+
+    assert ids(litellm_call_id="c1", status="failure") == ["c1@1780827330", "c1@1780827330#ai_model_call"]
+    assert ids(litellm_call_id="c1", startTime=1780827330.5) == ["c1@1780827330.5", "c1@1780827330.5#ai_model_call"]
+    assert ids()[0] == "t/0/7@1780827330000"
 
 
 def test_each_element_of_an_array_is_mapped_as_a_record():
