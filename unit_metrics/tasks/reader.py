@@ -25,9 +25,6 @@ _Result = TypeVar("_Result")
 ROWS_PER_PART: Final = 1_500_000
 """Partitions are combined until they have this many rows, because opening a part takes as long as 100,000 rows."""
 
-ROWS_PER_SQL_PART: Final = 500_000
-"""The same for queries that hold all rows of a part in memory, at about 800 bytes per row."""
-
 _HAS_EARLIER_GENERATION: Final = """
     SELECT 1 FROM events WHERE generation < $generation
     UNION ALL SELECT 1 FROM unjoined WHERE generation < $generation
@@ -104,15 +101,13 @@ class SnapshotReader:
         open_engine: OpenEngine,
         progress: Progress = no_progress,
         selection: TimeSelection | None = None,
-        rows_per_part: int | None = None,
     ) -> Iterator[Self]:
         """Yield a reader of a snapshot. Raises the errors of `translate_query_error`, also for the block."""
         whole = flag.select(selection)
         snapshot = whole.snapshot
         whole = replace(whole, table_files=list_table_files(whole.location, whole.table_metrics))
 
-        rows_per_part = rows_per_part or ROWS_PER_PART
-        is_small = snapshot.rows < rows_per_part
+        is_small = snapshot.rows < ROWS_PER_PART
         described = whole if is_small else replace(whole, snapshot=replace(snapshot, segments=()))
 
         with open_engine() as engine, closing(described.open()) as records, translated_errors(whole.location):
@@ -123,12 +118,12 @@ class SnapshotReader:
             elif _units_may_have_moved(metadata, snapshot):
                 parts = [whole]
             else:
-                parts = [replace(whole, snapshot=part) for part in group_partitions(snapshot, rows_per_part)]
+                parts = [replace(whole, snapshot=part) for part in group_partitions(snapshot, ROWS_PER_PART)]
             yield cls(engine, flag, whole, parts, metadata, progress)
 
-    def reopen(self, selection: TimeSelection | None, rows_per_part: int | None = None) -> AbstractContextManager[Self]:
+    def reopen(self, selection: TimeSelection | None) -> AbstractContextManager[Self]:
         """Return a reader of other days of the same snapshot. None selects all days."""
-        return self.open(self.flag, lambda: nullcontext(self.engine), self.progress, selection, rows_per_part)
+        return self.open(self.flag, lambda: nullcontext(self.engine), self.progress, selection)
 
     @property
     def undivided(self) -> Self:
