@@ -168,7 +168,7 @@ class AuditReport:
             scope = f" since {format_time(self.since)}{scope and ' and'}{scope}"
         if self.older_facts:
             facts = _describe_count(self.older_facts, "facts")
-            yield f"not computed again: {facts} with records from before the last upgrade"
+            yield f"not computed again: {facts} of units with records from before the last upgrade"
         if wrong := [check.name for check in self.checks if check.wrong]:
             yield f"verdict: wrong: {', '.join(wrong)}"
         elif undone := [check.name for check in self.checks if check.obstacles]:

@@ -597,7 +597,7 @@ def test_after_an_upgrade_only_the_facts_of_todays_rules_are_computed_again() ->
     visit(300, "last")
     report = audited(lab)
     assert (wrong(report), report.older_facts, check_of(report, "facts").counts["compared"]) == ({}, 3, 2)
-    assert "not computed again: 3 facts with records from before the last upgrade" in report.lines()
+    assert "not computed again: 3 facts of units with records from before the last upgrade" in report.lines()
 
     lab.storage.delete(next(file.name for file in newest(lab.storage).files if file.table == "events"))
     assert {"files", "account"} <= wrong(audited(lab)).keys()
