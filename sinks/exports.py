@@ -1,6 +1,7 @@
 """What each export records about itself in the lake, for `evidence forget` and `evidence status`."""
 
 import hashlib
+import shlex
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final, Literal
@@ -44,6 +45,14 @@ class TablesExport(msgspec.Struct, frozen=True, tag="tables"):
     """Why the last round has failed, wholly or for a flag, with the fix."""
     flags: Sequence[str] = ()
     """The only flags that the tables have; empty for all flags."""
+
+    @property
+    def command(self) -> str:
+        """The command that brings these tables up to date."""
+        format_option = [] if self.format == "parquet" else ["--format", self.format]
+        return shlex.join(
+            ["evidence", "export", "tables", "--to", self.place, *flag_options(self.flags), *format_option]
+        )
 
     def is_running(self, now: Instant) -> bool:
         return self.every is not None and not self.has_stopped and now - self.seen_at <= MAX_SILENCE

@@ -1,6 +1,5 @@
 """Handles data outside the lake: waits for records that are still in Kafka, and lists the copies that remain."""
 
-import shlex
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
@@ -22,7 +21,7 @@ from pipeline.runtime.kafka.topics import await_brokers, topic_offsets
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
-from sinks.exports import TablesExport, flag_options, read_exports
+from sinks.exports import TablesExport, read_exports
 from sinks.folders import Folder
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import is_bucket, open_storage
@@ -145,14 +144,10 @@ def copies_outside(
 
 
 def _describe_tables(export: TablesExport) -> ExternalCopy:
-    command = shlex.join(["evidence", "export", "tables", "--to", export.place, *flag_options(export.flags)])
-    if export.format != "parquet":
-        command += f" --format {export.format}"
-
     if not export.is_running(Clock().now()):
-        remedy = f"no export is running; run: {command}"
+        remedy = f"no export is running; run: {export.command}"
     elif export.problem:
-        remedy = f"its export is running, but reports: {export.problem}. Fix that, and run: {command}"
+        remedy = f"its export is running, but reports: {export.problem}. Fix that, and run: {export.command}"
     else:
         remedy = "nothing: its export is running, and removes them within an hour"
     return ExternalCopy(f"the tables in {export.place}", remedy)

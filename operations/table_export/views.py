@@ -21,14 +21,7 @@ _PROTOCOL: Final = "exported"  # DuckDB has one file system for each protocol, a
 
 def create_table_view(connection: duckdb.DuckDBPyConnection, lake: str, name: str, now: Instant) -> str:
     """Create a view of an exported table, and return a sentence on where it is, and how old. Raises EvidenceError."""
-    export = _choose_export(lake, name)
-    destination = TableDestination(ExportDestination(export.place, lake), export.format, lambda: now, str)
-    table = destination.claimed_table(name)
-    paths = table.paths() if table else []
-    if not paths:
-        command = f"evidence export tables --to {export.place}"
-        raise EvidenceError(f"the export in {export.place} has no table {name} on this machine; run: {command}")
-
+    export, paths = _find_table(lake, name, now)
     root = export.place
     if is_bucket(root):
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
@@ -45,14 +38,24 @@ def create_table_view(connection: duckdb.DuckDBPyConnection, lake: str, name: st
     return _describe(export, name, now)
 
 
-def _choose_export(lake: str, name: str) -> TablesExport:
-    """Return the most recent export, and one of all flags if there is any."""
+def _find_table(lake: str, name: str, now: Instant) -> tuple[TablesExport, list[str]]:
+    """Return the most recent export that has the table here, and the table's files. Those of all flags come first.
+
+    The lake also knows exports that were deleted since, or written to the disk of another machine.
+    """
     exports = [export for export in read_exports(open_storage(lake)) if isinstance(export, TablesExport)]
     if not exports:
         raise EvidenceError(
             f"{name} is an exported table, and this lake has no export; run: evidence export tables --to DIR"
         )
-    return max(exports, key=lambda export: (not export.flags, export.complete_through or 0, export.seen_at))
+    exports.sort(key=lambda export: (not export.flags, export.complete_through or 0, export.seen_at), reverse=True)
+
+    for export in exports:
+        destination = TableDestination(ExportDestination(export.place, lake), export.format, lambda: now, str)
+        if (table := destination.claimed_table(name)) and (paths := table.paths()):
+            return export, paths
+    best = exports[0]
+    raise EvidenceError(f"the export in {best.place} has no table {name} on this machine; run: {best.command}")
 
 
 def _describe(export: TablesExport, name: str, now: Instant) -> str:

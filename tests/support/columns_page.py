@@ -19,7 +19,7 @@ _FIRST_TABLES: Final = (MODEL_CALLS, REQUESTS, EVENTS, FACTS, PROBLEMS)
 """The page has the order of analysing.md."""
 
 _IDENTIFIER: Final = re.compile(
-    r"values\['value'\]|sum\(\w+\) / sum\(\w+\)|[a-z]+(?:\.[a-z]+)?(?:_[a-z]+|[A-Z][a-z]+)+"
+    r"values\['value'\]|sum\(\w+\) / sum\(\w+\)|\b[A-Z]?[a-z]+(?:\.[a-z]+)?(?:_[a-z]+|[A-Z][a-z]+)+"
 )
 """What a comment has as plain text, and the page as code."""
 

@@ -15,13 +15,13 @@ from operations.readouts.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs
 from operations.readouts.inputs import COST_PER_ROW
 from operations.table_export.digests import digest_of
 from operations.table_export.lake_state import LakeState
-from operations.table_export.specs import RESULTS, UNIT_METRICS, UNITS
+from operations.table_export.specs import RESULTS, SEGMENTS, UNIT_METRICS, UNITS
 from readout.observe.metadata import FlagMetadata
 from sinks.snapshot import LakeSnapshot
 from sinks.time_selection import TimeSelection
 
 _MAX_NAME_LENGTH: Final = 60
-_TABLES: Final = [spec.definition for spec in (UNITS, UNIT_METRICS, RESULTS)]
+_TABLES: Final = [spec.definition for spec in (UNITS, UNIT_METRICS, SEGMENTS, RESULTS)]
 
 
 class SeenWatermark(NamedTuple):

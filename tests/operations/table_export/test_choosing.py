@@ -1,6 +1,8 @@
 """The table `segments`, an export of some flags, and queries that name an exported table."""
 
 import json
+import shlex
+import shutil
 
 import pytest
 
@@ -92,8 +94,20 @@ def test_a_query_reads_the_exported_tables_by_name(lake, tmp_path, table_format)
     assert evidence(lake, "query", "WITH requests AS (FROM facts) FROM requests").stderr == ""
     assert "requests, results" in evidence(lake, "query", "FROM request").stderr
     assert "--since is for the lake's views" in evidence(lake, *QUERY, "--since", "1d").stderr
-    (tmp_path / "it's all").rename(tmp_path / "moved")
-    assert "has no table requests on this machine" in evidence(lake, *QUERY).stderr
+
+    evidence(lake, "export", "tables", "--to", tmp_path / "trial")
+    for folder in ("trial", "later"):
+        shutil.rmtree(tmp_path / folder)
+    assert_queried(lake, tmp_path / "it's all")
+
+
+def test_a_query_of_a_deleted_export_names_the_command_that_wrote_it(lake, tmp_path):
+    command = "export", "tables", "--to", str(tmp_path / "it's mine"), "--flag=route", "--format", "delta"
+    evidence(lake, *command)
+    shutil.rmtree(tmp_path / "it's mine")
+    assert (
+        f"has no table requests on this machine; run: evidence {shlex.join(command)}" in evidence(lake, *QUERY).stderr
+    )
 
 
 @pytest.mark.nightly
