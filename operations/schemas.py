@@ -21,6 +21,7 @@ from operations.source_files.fields import SourceFile
 
 Schema = dict[str, Any]
 
+_ANCHORS: Final = {"patternProperties": {"^x-": True}}  # top-level keys that only hold anchors
 _DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 _BASE: Final = "urn:evidence:schema:"
 
@@ -75,13 +76,13 @@ def flag_file_schema() -> Schema:
     for name in ("attributes", "guardrailMetrics"):
         rule = parts["Experiment"]["properties"][name]
         next((part for part in rule.get("anyOf", ()) if part.get("type") == "array"), rule)["uniqueItems"] = True
-    return {"$schema": _DIALECT, "$id": f"{_BASE}flag-file", **schema}
+    return {"$schema": _DIALECT, "$id": f"{_BASE}flag-file", **schema, **_ANCHORS}
 
 
 def source_file_schema() -> Schema:
     """Return the schema of a source file. It does not know which fields each kind of event needs."""
     schema: Schema = SourceFile.model_json_schema(by_alias=True, schema_generator=_WithoutFieldTitles)
-    return {"$schema": _DIALECT, "$id": f"{_BASE}source-file", **schema}
+    return {"$schema": _DIALECT, "$id": f"{_BASE}source-file", **schema, **_ANCHORS}
 
 
 def _ways_to_name(contract: Contract) -> list[Schema]:

@@ -8,7 +8,10 @@ import pytest
 from contracts import errors
 from responder.flag_services.rollback import DryRun
 
-ERROR_TYPES = [DryRun, *(found for found in vars(errors).values() if inspect.isclass(found))]
+ERROR_TYPES = [
+    DryRun,
+    *(found for found in vars(errors).values() if inspect.isclass(found) and issubclass(found, Exception)),
+]
 
 
 @pytest.mark.parametrize("error_type", ERROR_TYPES)

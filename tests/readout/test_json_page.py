@@ -4,6 +4,7 @@ import re
 
 from msgspec import inspect
 
+from operations.table_export.specs import RESULTS
 from readout.result import FullReadout, MetricRow
 from tests.support.pages import docs
 
@@ -29,8 +30,8 @@ def test_every_json_field_is_documented():
 def metric_row_fields() -> list[str]:
     """Return the columns of the table `results` to which the page refers for the fields of a metric row."""
     [(first, last)] = re.findall(r"\(columns\.md#results\) from `(\w+)` to `(\w+)`", docs("readout-json"))
-    items = re.findall(r"^- (.+?): ", docs("columns").partition("\n## results\n")[2], re.MULTILINE)
-    columns = re.findall(r"`(\w+)`", " ".join(items))
+    section = docs("columns").partition("\n## results\n")[2].partition("\n## ")[0]
+    columns = [name for name in RESULTS.columns if f"`{name}`" in section]
     return columns[columns.index(first) : columns.index(last) + 1]
 
 

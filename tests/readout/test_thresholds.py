@@ -5,6 +5,7 @@ from datetime import timedelta
 
 import pytest
 
+from contracts.metrics.traits import NEARLY_ALL_SHARE
 from readout import thresholds
 from readout.decide.objections import Cause
 from tests.support import ROOT
@@ -18,9 +19,8 @@ def as_number(text):
 
 def test_every_threshold_is_documented():
     rows = re.findall(r"^\| `([A-Z_]+)` \| (.+?) \|", (ROOT / "docs" / "readout-details.md").read_text(), re.MULTILINE)
-    assert {name: value for name, value in vars(thresholds).items() if name.isupper()} == {
-        name: as_number(text) for name, text in rows
-    }
+    own = {name: value for name, value in vars(thresholds).items() if name.isupper()}
+    assert own | {"NEARLY_ALL_SHARE": NEARLY_ALL_SHARE} == {name: as_number(text) for name, text in rows}
 
 
 def test_a_search_finds_where_each_cause_is_raised():

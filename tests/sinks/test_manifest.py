@@ -52,6 +52,7 @@ FULL = manifest(
     closed_at=NOON + 2,
     closed_through=NOON - 1,
     strict_through=NOON - 2,
+    upgraded_at={"exposures": 4},
     segments=(
         SegmentRef(
             name="segments/p00003/000000000012-a-0.parquet",

@@ -252,6 +252,7 @@ def _exposure_fields(choices: Choices, contract: Contract, variation: str) -> di
         "cancelled": choices.pick((None, None, False, True)),
         "attributes": choices.pick((None, {}, {"locale": "de"}, {"locale": "fr", "plan": "pro", "status": "open"})),
     }
+    fields["error_type"] = "TimeoutError" if fields["failed"] else None
     for _ in range(choices.pick((0, 1, 1, 2))):
         fields |= choices.pick(deviations)
     return fields
@@ -267,6 +268,7 @@ def _outcome_fields(choices: Choices) -> dict[str, Any]:
     }
     return {
         "values": {name: number for name, number in values.items() if number is not None},
+        "listed_calls": '[{"model":"model_z"}]' if values.get("cost") else None,
         "attributes": choices.pick((None, None, {"status": "open"}, {"status": "shut", "plan": "pro"})),
     }
 
