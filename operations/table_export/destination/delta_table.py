@@ -193,20 +193,35 @@ class DeltaFiles:
         return find_log(self._location) or create_log(self._location, self._schema, self._partition_by, _PROPERTIES)
 
     def _upgrade_log(self) -> None:
-        """Give the log of an earlier version the columns, comments and properties that it lacks. A user's own stay."""
+        """Give the log of an earlier version today's columns, comments and properties. A user's own stay."""
         log = find_log(self._location)
         if log is None:
             return
         existing = {field.name.lower(): field for field in log.schema().fields}  # Delta ignores the case of names
         if new_columns := [field for field in self._schema.fields if field.name not in existing]:
             log.alter.add_columns(new_columns)
-        for field in self._schema.fields:
-            if (column := existing.get(field.name)) and "comment" not in column.metadata:
+        different = [
+            (column, field)
+            for field in self._schema.fields
+            if (column := existing.get(field.name)) and column.metadata.get("comment") != field.metadata["comment"]
+        ]
+        exported = self._exported_comments(log) if different else {}
+        for column, field in different:
+            if column.metadata.get("comment") in {None, exported.get(field.name)}:
                 log.alter.set_column_metadata(column.name, field.metadata)
 
         properties = log.metadata().configuration
         if new_properties := {name: value for name, value in _PROPERTIES.items() if name not in properties}:
             log.alter.set_table_properties(new_properties)
+
+    def _exported_comments(self, log: DeltaTable) -> dict[str, str]:
+        """Return the comments in the smallest file of an export, by column. No user has edited these."""
+        own = [file for file in _listed_files(log).values() if _NAME.fullmatch(file.name)]
+        for file in sorted(own, key=lambda file: file.size):
+            with suppress(FileNotFoundError, pa.ArrowInvalid):  # the next round writes such a file again
+                schema = pq.read_schema(pa.BufferReader(self._storage.read(self._path(file.name))))
+                return {field.name: (field.metadata or {}).get(b"comment", b"").decode() for field in schema}
+        return {}
 
     def _list(self) -> dict[str, ListedFile]:
         return {
