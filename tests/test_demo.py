@@ -123,7 +123,8 @@ def test_the_upgrade_queries_and_the_python_api_work(demo: tuple[Terminal, str])
         own = query.replace("'answer_test'", "(SELECT any_value(experiment_key) FROM results)")
         own = own.replace("answer", "support_answer_model_route")
         rows[file] = terminal.type(f'evidence query --csv "FROM ({own}) SELECT count(*)" 2>/dev/null').split()[-1]
-    assert rows == {"metrics": "5", "segments": "40", "units": "6405", "calls": "12373"}
+    calls = 12_373 + 112  # the attempts, which version 0.14.0 exported, and the call outcomes without one
+    assert rows == {"metrics": "5", "segments": "40", "units": "6405", "calls": str(calls)}
 
     [script] = blocks("The Python API", "python", docs("querying"))
     (terminal.directory / "analyse.py").write_text(script.text)
