@@ -105,7 +105,7 @@ def create_live_facts(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> 
     connection.from_arrow(LazyDataset(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
     connection.execute("USE memory.main")
     unjoined = unjoined_in_views(lake.snapshot)
-    facts = AbsentValues.of(lake.snapshot).query("source.provisional_facts", "open_events", unjoined)
+    facts = AbsentValues.of(lake.snapshot).query("source.provisional_facts", "main.open_events", unjoined)
     connection.execute(f"CREATE VIEW source.open_facts WITH (defer_binding) AS {facts}")
     connection.execute(_VIEWS)
 
