@@ -95,8 +95,10 @@ def test_rare_bills_without_an_amount_make_no_candidate_cheaper(tmp_path):
     assert row(bill(tmp_path, SPEND, fields_of).read(), "spend").verdict == "unfit"
 
 
-def test_requests_that_a_cache_answers_need_no_bill(tmp_path):
-    routes = {"candidate": {"modelRoute": "gpt-4.1", "models": ["cache"]}}
+@pytest.mark.slow_variations
+@pytest.mark.parametrize("models", [["cache"], []])
+def test_requests_that_a_cache_answers_need_no_bill(tmp_path, models):
+    routes = {"candidate": {"modelRoute": "gpt-4.1", "models": models}}
     play = Play(tmp_path, routes=routes, metrics={"solved": SOLVED, "spend": SPEND}, guardrailMetrics=["spend"])
     for day, unit, variation, rate in better(play, count=1_200):
         is_cached = variation == "candidate" and play.rng.random() < 0.3

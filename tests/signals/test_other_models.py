@@ -34,6 +34,7 @@ def calls(contract, before, after, **columns):
         (CONTRACT, "support_model_b-2026-01-01", "gpt-4o"),
         (CONTRACT, "support_model_a", "support_model_a"),
         (LISTED, "o3", "gpt-4o"),
+        (CONTRACT, "cache", "support_model_a"),
         (LISTED, "support_model_a", "support_model_a"),
     ],
 )
@@ -62,6 +63,13 @@ def test_an_unreported_fallback_raises_a_signal_whose_query_reproduces_its_count
 )
 def test_unfamiliar_model_names_alone_do_not_fire(before, after, columns):
     assert signals_of(CONTRACT, calls(CONTRACT, before, after, **columns), 10) == []
+
+
+@pytest.mark.parametrize("models", ["[]", "[cache]"])
+@pytest.mark.parametrize(("before", "after"), [("support_model_b", "cache"), ("cache", "our-alias")])
+def test_a_cache_hit_is_neither_a_fallback_nor_an_answer_of_the_planned_model(models, before, after):
+    contract = load_contract(LISTED.text.replace("[o3]", models), "flag.yaml")
+    assert signals_of(contract, calls(contract, before, after), 10) == []
 
 
 def test_an_unfamiliar_name_does_not_fire_while_no_listed_model_has_answered():

@@ -14,7 +14,7 @@ from sinks.formats.arrays import DictionaryColumn, Integers
 from unit_metrics.history.call_reports import CallReport, RouteReport
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.arrays import NEVER
-from unit_metrics.kernel.calls import CallMark, Codes, classify_model, mark_other_models, routes_with_model
+from unit_metrics.kernel.calls import CACHE, CallMark, Codes, classify_model, mark_other_models, routes_with_model
 
 _CACHE: Final = re.compile(r"(.*[\W_])?cache", re.IGNORECASE)
 
@@ -80,7 +80,7 @@ class CallClassifier:
         model = report.model_route
         applies = {
             CallMark.EVALUATION: (report.variation, report.route, report.event) in self.evaluations,
-            CallMark.CACHE_HIT: model in planned[-1].models and _CACHE.fullmatch(model or ""),
+            CallMark.CACHE_HIT: model in (CACHE, *planned[-1].models) and _CACHE.fullmatch(model or ""),
             CallMark.FALLBACK_USED: report.fallback_used,
             CallMark.FAILED: report.failed,
             CallMark.CANCELLED: report.cancelled,

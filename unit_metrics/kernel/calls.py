@@ -24,6 +24,9 @@ NO_KEY: Final = 0
 IS_REQUEST_ID: Final = 1
 """The bit of a request key that tells the hash of a `userRequestId` from the hash of a `traceId`."""
 
+CACHE: Final = "cache"
+"""The model that the clients report for a cache hit."""
+
 PART_BITS: Final = 32
 """The last bits of a request key. The parts of a split request differ only in them, so outcomes still find these."""
 
@@ -176,8 +179,11 @@ def find_evaluations(
 def classify_model(
     model: str | None, settings: str | None, planned: Iterable[Route], declared: Iterable[Route]
 ) -> CallMark:
-    """Return whether an answer came from its `planned` routes, from another `declared` route, or from neither."""
-    if model is None:
+    """Return whether an answer came from its `planned` routes, from another `declared` route, or from neither.
+
+    A cache hit gets no mark, because it does not show which model works.
+    """
+    if model is None or model == CACHE:
         return CallMark(0)
     unplanned = [name for name in (model, *step_models(settings)) if not is_model_of(planned, name)]
     if not unplanned:
