@@ -66,7 +66,7 @@ def test_the_permissions_list_the_folders_of_each_writer():
 
 
 def test_the_upgrade_notes_name_each_new_folder():
-    steps = page("upgrading") + page("old-versions")
+    steps = page("upgrading") + (ROOT / "CHANGELOG.md").read_text()
     notes = re.findall(r"^- If you grant access to the lake by prefix.*(?:\n  .+)*", steps, re.MULTILINE)
     assert {*Folder} - {*IN_VERSION_0_6.split()} - {*folders_in(" ".join(notes))} == set()
 
