@@ -50,16 +50,16 @@ class PipelineProblem(msgspec.Struct, frozen=True):
     """The only flag that is affected; null if all flags are."""
 
     @property
-    def holds_releases(self) -> bool:
-        """False for an invalid source file. Nobody knows which flags it feeds, and one team's file stops no other."""
+    def is_outage(self) -> bool:
+        """False for an invalid source file: rules and rollbacks go on with the records of the other files."""
         return (self.link, self.status) != ("relay", "stuck")
 
     def affects(self, flag_key: str) -> bool:
-        return self.holds_releases and self.flag_key in {None, flag_key}
+        return self.is_outage and self.flag_key in {None, flag_key}
 
     @property
     def consequences(self) -> list[str]:
-        return [self.impact, "Automatic release steps wait."] if self.holds_releases else [self.impact]
+        return [self.impact, "Automatic release steps wait."]
 
     @property
     def impact(self) -> str:
@@ -124,3 +124,8 @@ class PipelineHealth(msgspec.Struct, frozen=True):
         """Return how far a flag is guarded. A flag without rules still has the problems of the other links."""
         problem = next((problem for problem in self.problems if problem.affects(flag_key)), None)
         return self.flags.get(flag_key, FlagGuard(problem=problem))
+
+    def hold_of(self, flag_key: str) -> PipelineProblem | None:
+        """Return why a flag's automatic steps wait. An invalid source file may feed any flag, so it holds them all."""
+        invalid_files = next((problem for problem in self.problems if not problem.is_outage), None)
+        return self.guard_of(flag_key).problem or invalid_files

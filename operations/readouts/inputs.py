@@ -65,13 +65,13 @@ class ReadoutInputsReader:
         for contract in contracts:
             flag = contract.flag_key
             gate_count = sum(name.startswith(gate_directory(flag)) for name in gate_results)
-            guard = health.guard_of(flag)
+            problem = health.hold_of(flag)
             present = FlagPresent(
                 signals=frozenset(signals[flag]),
                 gate_count=gate_count if contract.offline_gate else 0,
                 plan=plans.get(flag),
-                guard_problem=guard.problem.title if guard.problem else None,
-                is_guarded=guard.is_active,
+                guard_problem=problem.title if problem else None,
+                is_guarded=health.guard_of(flag).is_active,
             )
             stored = read_stored(self._storage, flag)
             inputs[flag] = replace(

@@ -169,7 +169,7 @@ class ReadoutSchedule:
     def _follow_flags(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
         """Begin a round for a new flag. Discard the readout of a flag that becomes unguarded, so it takes no step."""
         health = self._health.read(now)
-        is_guarded = {flag_key: not health.guard_of(flag_key).problem for flag_key in demands}
+        is_guarded = {flag_key: not health.hold_of(flag_key) for flag_key in demands}
         unguarded = [flag_key for flag_key in demands if self._is_guarded.get(flag_key) and not is_guarded[flag_key]]
         for flag_key in unguarded:
             self._unguarded_at[flag_key] = now

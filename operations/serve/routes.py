@@ -221,7 +221,7 @@ class SiteRoutes:
         if isinstance(response, web.Response) and response.content_type == "text/html":
             health = self._site.health()
             flag_key = _flag_of(request)
-            problem = health.guard_of(flag_key).problem if flag_key else health.problem
+            problem = health.hold_of(flag_key) if flag_key else health.problem
             response.text = with_pipeline_problem(response.text or "", problem, self._link_to_root(request))
         return response
 

@@ -40,8 +40,9 @@ def add_present(
     now = observed.refreshed_at or observed.as_of
     gates = current_results(storage, history.contract)
     early_traffic = [*find_early_traffic(reader, history)]
-    guard = HealthReader(storage).read(to_microseconds(now)).guard_of(observed.flag_key)
-    observed = replace(observed, gates=gates, early_traffic=early_traffic, pipeline_problem=guard.problem)
+    health = HealthReader(storage).read(to_microseconds(now))
+    problem = health.hold_of(observed.flag_key)
+    observed = replace(observed, gates=gates, early_traffic=early_traffic, pipeline_problem=problem)
 
     if observed.is_superseded:
         releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
@@ -49,7 +50,7 @@ def add_present(
         return replace(observed, ended=by_key.get(history.contract.experiment_key))
     if observed.imported:
         return observed
-    return _add_running_state(observed, reader, history, metadata, guard)
+    return _add_running_state(observed, reader, history, metadata, health.guard_of(observed.flag_key))
 
 
 def _add_running_state(

@@ -44,7 +44,7 @@ def how_to_restart(readout: BaseReadout) -> str:
 
 def describe_protection(protection: ProtectionStatus, now: datetime, problem: PipelineProblem | None = None) -> str:
     """Say which rules watch the flag, and what a responder would do if a rule fired."""
-    if problem:
+    if problem and problem.is_outage:
         through = clock_time(protection.guarded_through or problem.since, now)
         return f"This flag is guarded only through {through} UTC. Do not rely on its rules."
     if protection.rule_error:

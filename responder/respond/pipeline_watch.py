@@ -78,7 +78,7 @@ class PipelineWatch:
 
     def _group_of(self, problem: PipelineProblem) -> tuple[str, bool, str]:
         """Return what the problems of one notification share: their link, their consequences and their audience."""
-        return problem.link, problem.holds_releases, self._outbox.notifier.audience_of(_flag_at_fault(problem))
+        return problem.link, problem.is_outage, self._outbox.notifier.audience_of(_flag_at_fault(problem))
 
     def _warn(self, now: Instant) -> None:
         """Tell people once of each silence that is only a guess, without waking them."""
@@ -108,7 +108,7 @@ class PipelineWatch:
         problems = []
         relay = self._health.records.relay
         for problem in health.problems:
-            if problem.holds_releases:
+            if problem.is_outage:
                 problems.append(problem)
             elif relay:
                 problems += [invalid_files_problem([file], relay.invalid_since) for file in relay.invalid_files]
@@ -122,7 +122,7 @@ class PipelineWatch:
         if other_flags := {str(problem.flag_key) for problem in problems} - {str(first.flag_key)}:
             named = f"{count_of(len(other_flags), 'other flag')}: {join_names(sorted(other_flags))}"
             lines.append(f"The same applies to {named}. This alert ends when all have recovered.")
-        if not first.holds_releases:
+        if not first.is_outage:
             lines += [f"{problem.title} either." for problem in problems[1:]]
 
         subject = _outage_name(first)

@@ -127,12 +127,12 @@ def test_rules_continue_from_the_report_of_the_worker_that_had_them_before():
     assert (health.status, [*health.flags]) == ("healthy", ["a"])
 
 
-def test_an_invalid_source_file_is_a_problem_that_holds_no_flag():
+def test_an_invalid_source_file_holds_the_steps_of_all_flags_and_stops_no_rule():
     relay = RelayReport("calls", NOON, invalid_files=["billing.yaml"], invalid_since=NOON - HOUR)
     health = assess_health(ChainRecords([worker_report(NOON, rules=[rules(0)])], relay=relay), NOON)
 
     assert health.problem.title == "The relay cannot use billing.yaml"
-    assert health.problem.consequences == [health.problem.impact]
+    assert health.hold_of("a") == health.hold_of("without rules") == health.problem
     assert (health.guard_of("a").problem, health.guard_of("without rules").problem) == (None, None)
     assert health.guard_of("a").guarded_through == to_datetime(NOON)
 
