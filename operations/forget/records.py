@@ -10,7 +10,7 @@ from contracts.times import record_time
 from pipeline.decode.validator import extract_names
 from sinks.committing.lineage import LAKE_FILE, read_lake_id
 from sinks.maintenance.mentions import possible_ids
-from sinks.maintenance.tombstones import TombstoneStore, attribute_id
+from sinks.maintenance.tombstones import TombstoneStore, any_case_id, attribute_id
 from sinks.storage import Storage
 
 
@@ -36,7 +36,8 @@ class ForgottenRecords:
             return False
         parts = (record.key, record.value, *(value for _, value in record.headers))
         texts = [part.decode(errors="replace") for part in parts if part]
-        return self.owns(record) or any(self._has_any(record, possible_ids(text)) for text in texts)
+        identifiers = {identifier for text in texts for identifier in possible_ids(text)}
+        return self.owns(record) or self._has_any(record, {*identifiers, *map(any_case_id, identifiers)})
 
     def _may_be_forgotten(self, record: Record) -> bool:
         return self._tombstones is not None and record_time(record.timestamp) <= self._tombstones.latest.record_time

@@ -23,7 +23,7 @@ import msgspec
 
 from contracts.durations import Instant
 from contracts.errors import DamagedFile, Fenced
-from operations.forget.subjects import Attribute, units_with_attributes
+from operations.forget.subjects import Attribute, units_in_any_case, units_with_attributes
 from sinks.committing.commit import detect_fencing
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import Lineage, lineages, newest_manifests, read_lake_id
@@ -31,7 +31,7 @@ from sinks.folders import Folder
 from sinks.maintenance.forgetting import UnitMatches, UnitRemover
 from sinks.maintenance.mentions import MIN_SEARCHED_ID_LENGTH, IdMention, MentionEraser
 from sinks.maintenance.side_files import erase_in_histories, unreachable_files
-from sinks.maintenance.tombstones import TombstoneCutoff, TombstoneStore, attribute_id
+from sinks.maintenance.tombstones import TombstoneCutoff, TombstoneStore, any_case_id, attribute_id
 from sinks.storage import open_storage
 from sinks.storage.temporary import process_directory
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -91,6 +91,8 @@ class ErasureRequest:
 
         self._requested_ids = {*self.ids, *(value for _, value in self.attributes)}
         self._matched_values = set[str]()
+        self._lookalikes = set[str]()
+        """The IDs of units and attributes that differ from a forgotten ID only in capitals. They may be other users."""
         # If a metric joins by an attribute such as customer_id, the requested IDs are also searched in that attribute.
         unit_attributes = {metric.unit for metric in self.metrics if metric.unit}
         self._attributes = {*self.attributes, *((name, unit) for name in unit_attributes for unit in self.ids)}
@@ -133,6 +135,8 @@ class ErasureRequest:
         # A relay may publish old events later, with new Kafka timestamps. Their event time must then be cut off too.
         cutoff = TombstoneCutoff(began, began) if self.has_sources else TombstoneCutoff(record_time=began)
         cutoffs = dict.fromkeys(self._journal.units, cutoff)
+        ambiguous = {*map(any_case_id, self._lookalikes)}
+        cutoffs |= dict.fromkeys({*map(any_case_id, self._journal.units)} - ambiguous, cutoff)
         # A tombstone for an attribute makes workers drop the records that have it. While records are unread, add no
         # such tombstone: when the command is repeated, it needs these records to find further units to forget.
         if not self._result.incomplete_reason:
@@ -144,16 +148,20 @@ class ErasureRequest:
         return result
 
     def _find_units(self) -> bool:
-        """Add the matching units to the journal in memory; return whether any of them is new."""
-        known_count = len(self._journal.units)
+        """Add the matching units to the journal in memory, and find their lookalikes; return whether any is new."""
+        known_counts = len(self._journal.units), len(self._lookalikes)
         self._journal.units |= self._requested_ids
         for unit, value in units_with_attributes(self.lake, self._attributes):
             # With --keep-facts, a forgotten unit's facts stay under a pseudonym. Do not forget that pseudonym again.
             is_kept_pseudonym = self.keep_facts and unit.startswith("forgotten-")
-            if not is_kept_pseudonym:
+            if value not in self._requested_ids:
+                self._lookalikes.add(value)
+            elif not is_kept_pseudonym:
                 self._journal.units.add(unit)
                 self._matched_values.add(value)
-        return len(self._journal.units) > known_count
+        self._lookalikes |= units_in_any_case(self._storage, self._journal.units)
+        self._lookalikes -= self._journal.units
+        return (len(self._journal.units), len(self._lookalikes)) != known_counts
 
     def _save_journal_and_new_remover(self) -> UnitRemover:
         """Save the journal, so that a killed command can be resumed, and return a remover for its units."""
@@ -174,9 +182,8 @@ class ErasureRequest:
 
     def _mention_eraser(self) -> MentionEraser:
         """Return the eraser that replaces the forgotten IDs by pseudonyms in the data of other units."""
-        return MentionEraser(
-            self._journal.units, self._pseudonym, {metric.field for metric in self.metrics if metric.field}
-        )
+        metric_fields = {metric.field for metric in self.metrics if metric.field}
+        return MentionEraser(self._journal.units, self._pseudonym, metric_fields, self._lookalikes)
 
     def _pseudonym(self, text: str) -> str:
         """Return the replacement for an ID.
@@ -221,8 +228,13 @@ class ErasureRequest:
         if files := erase_in_histories(self._storage, mentions, dry_run=dry_run):
             result.replaced["history"] = files
 
-        mentioned = {mention.identifier for mention in (*result.rows.erased, *result.rows.remaining)}
-        result.not_found = sorted(self._requested_ids - result.rows.units.keys() - self._matched_values - mentioned)
+        mentioned = {mention.identifier.lower() for mention in (*result.rows.erased, *result.rows.remaining)}
+        without_rows = self._requested_ids - result.rows.units.keys() - self._matched_values
+        result.not_found = sorted(identifier for identifier in without_rows if identifier.lower() not in mentioned)
+        result.remaining += [
+            f"{lookalike} differs only in capitals, and stays; if it is the same person, forget that spelling too"
+            for lookalike in sorted(self._lookalikes)
+        ]
         result.remaining += map(_explain_remaining, sorted(result.rows.remaining))
         result.remaining += unreachable_files(self._storage, mentions)
         result.remaining += self._describe_unsearchable(mentions)

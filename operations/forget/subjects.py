@@ -1,14 +1,22 @@
-"""Finds the units to forget by an attribute, such as a customer's ID."""
+"""Finds the units to forget by an attribute, such as a customer's ID, and the units whose IDs only look alike."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
+import pyarrow.compute as pc
 
+from contracts.errors import DamagedFile, Fenced
 from contracts.wire.forms import standardize
 from contracts.wire.surrogates import replace_half_pairs
+from sinks.committing.archives import table_files
+from sinks.committing.commit import detect_fencing
+from sinks.committing.lineage import Lineage, lineages
+from sinks.formats.segments import RESIDUE, SEGMENT, open_segment
+from sinks.formats.tables import TABLES, read_table_file
+from sinks.storage import Storage
 from unit_metrics.views import read_with_retries
 
 Attribute = tuple[str, str]
@@ -22,7 +30,8 @@ WITH attributes AS (
     UNION ALL SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM unit_events
     UNION ALL SELECT unit_id, unnest(attributes, recursive := true) FROM source.segments
 )
-SELECT DISTINCT unit_id, value FROM attributes SEMI JOIN wanted USING (key, value)
+SELECT DISTINCT unit_id, value FROM attributes
+SEMI JOIN wanted ON attributes.key = wanted.key AND lower(attributes.value) = lower(wanted.value)
 """
 # Unjoined records of formats 1 and 2 have their attributes only in the raw text.
 _RAW_RECORDS: Final = "SELECT unit_id, value FROM unjoined WHERE kind IS NULL"
@@ -30,9 +39,10 @@ _FETCH_ROWS: Final = 10_000
 
 
 def units_with_attributes(lake: str, attributes: Collection[Attribute]) -> set[tuple[str, str]]:
-    """Return the units that have one of the attributes in any row of the lake, each with the value."""
+    """Return the units that have one of the attributes in any row of the lake, in any capitals, each with its value."""
     if not attributes:
         return set()
+    wanted = {(name, value.lower()) for name, value in attributes}
 
     def search(connection: Any) -> set[tuple[str, str]]:  # noqa: ANN401 - a DuckDB connection
         connection.register("wanted", pa.table([*zip(*attributes, strict=True)], names=["key", "value"]))
@@ -40,11 +50,35 @@ def units_with_attributes(lake: str, attributes: Collection[Attribute]) -> set[t
         connection.execute(_RAW_RECORDS)
         while records := connection.fetchmany(_FETCH_ROWS):
             for unit, text in records:
-                units.update((unit, value) for name, value in _attributes_in(text) if (name, value) in attributes)
+                units.update((unit, value) for name, value in _attributes_in(text) if (name, value.lower()) in wanted)
         return units
 
     with read_with_retries(lake, search, flag_views=False) as units:
         return units
+
+
+def units_in_any_case(storage: Storage, ids: Collection[str]) -> set[str]:
+    """Return the unit IDs in the lake that equal one of the IDs if capitals are ignored."""
+    wanted = pc.utf8_lower(pa.array([*ids], pa.string()))
+    units = set()
+    for lineage in lineages(storage):
+        with suppress(DamagedFile):  # the removal reports it
+            for rows in partition_rows(storage, lineage, lambda _: ["unit_id"]):
+                unit_ids = rows["unit_id"].cast(pa.string())
+                units.update(unit_ids.filter(pc.is_in(pc.utf8_lower(unit_ids), wanted)).unique().to_pylist())
+    return units
+
+
+def partition_rows(storage: Storage, lineage: Lineage, columns: Callable[[pa.Schema], list[str]]) -> Iterator[pa.Table]:
+    """Yield some columns of all files of a partition. It begins again if workers replace a file meanwhile."""
+    while (manifest := lineage.newest()) is not None:
+        with suppress(Fenced), detect_fencing(storage, manifest):
+            for files, schema in ((manifest.segments, SEGMENT), (manifest.residue, RESIDUE)):
+                for file in files:
+                    yield from open_segment(file, storage.source(file)).tables(columns(schema))
+            for table_file in table_files(storage, manifest):
+                yield from read_table_file(storage, table_file, columns(TABLES[table_file.table]))
+            return
 
 
 def _attributes_in(text: str) -> Iterator[Attribute]:

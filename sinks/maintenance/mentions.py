@@ -1,7 +1,8 @@
 """Finds and replaces IDs where they are not the unit of a row: in attributes, keys, headers, event IDs and raw records.
 
 A mention is an ID with no letter or digit directly before or after it: plain, percent-encoded or with JSON escapes.
-Short IDs, such as `42` or `pro`, would match unrelated values, so only whole values are compared with them.
+Capitals do not matter. Short IDs, such as `42` or `pro`, would match unrelated values, so only whole values are
+compared with them, exactly.
 """
 
 import json
@@ -9,6 +10,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote
 
@@ -38,6 +40,7 @@ class IdMention(NamedTuple):
     """An occurrence of a forgotten ID in a row of another unit."""
 
     identifier: str
+    """In the capitals of this occurrence."""
     column: str
     name: str = ""
     """The name of the attribute, or the unit ID that contains the ID."""
@@ -46,8 +49,18 @@ class IdMention(NamedTuple):
 class MentionEraser:
     """Finds a set of IDs in rows and texts, and replaces them with pseudonyms."""
 
-    def __init__(self, ids: Collection[str], pseudonym: Callable[[str], str], metric_fields: Collection[str]) -> None:
-        """Index the IDs. A number in one of the `metric_fields` is a measurement, even if it equals an ID."""
+    def __init__(
+        self,
+        ids: Collection[str],
+        pseudonym: Callable[[str], str],
+        metric_fields: Collection[str],
+        lookalikes: Collection[str] = (),
+    ) -> None:
+        """Index the IDs. A number in one of the `metric_fields` is a measurement, even if it equals an ID.
+
+        `lookalikes` are other users' IDs that differ only in capitals. They are no mentions.
+        """
+        self._lookalikes = frozenset(lookalikes)
         self._ids = frozenset(ids)
         self._pseudonym = pseudonym
         self._metric_fields = {*metric_fields, "value"}
@@ -56,15 +69,23 @@ class MentionEraser:
 
         # Index each form of an ID (plain or percent-encoded) by its rarest word. A search then looks up the words of a
         # text, so its time does not grow with the number of IDs.
-        spellings = {spelling: long_id for long_id in long_ids for spelling in (long_id, quote(long_id, safe=""))}
-        frequency = Counter(word for long_id in long_ids for word in _WORD.findall(long_id))
-        self._by_word = defaultdict[str, dict[str, str]](dict)
-        for spelling, identifier in spellings.items():
+        # The search of bytes ignores only ASCII capitals, so other letters are indexed in each usual case.
+        cases = {
+            _ascii_lower(case)
+            for long_id in long_ids
+            for case in (long_id, long_id.lower(), long_id.upper(), long_id.title())
+            if len(case) == len(long_id)  # ß is not ss
+        }
+        spellings: dict[str, Callable[[str], str]] = {quote(case, safe="").lower(): unquote for case in cases}
+        spellings |= dict.fromkeys(cases, str)
+        frequency = Counter(word for case in cases for word in _WORD.findall(case))
+        self._by_word = defaultdict[str, dict[str, Callable[[str], str]]](dict)
+        for spelling, decode in spellings.items():
             words = _WORD.findall(spelling)
             if words:
                 rarest = min(words, key=lambda word: (frequency[word], word.isalpha(), -len(word)))
-                self._by_word[rarest][spelling] = identifier
-        self._encoded = [spelling.encode() for spelling in {*ids, *spellings, "\\"}]
+                self._by_word[rarest][spelling] = decode
+        self._encoded = {spelling.encode().lower() for spelling in (*ids, *spellings, "\\")}
         self._word_set = pa.array([word.encode() for word in self._by_word], pa.binary())
         self._id_set = pa.array([identifier.encode() for identifier in ids], pa.binary())
 
@@ -110,12 +131,12 @@ class MentionEraser:
         """Return the IDs that a text mentions."""
         if "\\" in text:
             text += " " + _JSON_TOKEN.sub(lambda token: _unescape(token[0]), text)
-        spellings = self._spellings(text).items()
-        return {
-            identifier
-            for spelling, identifier in spellings
-            if re.search(_BETWEEN_WORDS.format(re.escape(spelling)), text)
+        mentioned = {
+            decode(match[0])
+            for spelling, decode in self._spellings(text).items()
+            for match in _in_any_case(spelling, _BETWEEN_WORDS).finditer(text)
         }
+        return mentioned - self._lookalikes
 
     def erase_row(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return the row with pseudonyms in place of the IDs, in the columns that the join does not depend on."""
@@ -142,9 +163,17 @@ class MentionEraser:
         return row | {column: erase(row[column]) for column, erase in erasers.items() if row.get(column)}
 
     def erase(self, text: str, pattern: str = _BETWEEN_WORDS) -> str:
-        """Return a text with pseudonyms in place of the IDs that it mentions."""
-        for spelling, identifier in self._spellings(text).items():
-            text = re.sub(pattern.format(re.escape(spelling)), self._pseudonym(identifier), text)
+        """Return a text with pseudonyms in place of the IDs that it mentions.
+
+        Other capitals get another pseudonym, so that two event IDs do not become duplicates.
+        """
+
+        def replace(decode: Callable[[str], str], match: re.Match[str]) -> str:
+            identifier = decode(match[0])
+            return match[0] if identifier in self._lookalikes else self._pseudonym(identifier)
+
+        for spelling, decode in self._spellings(text).items():
+            text = _in_any_case(spelling, pattern).sub(partial(replace, decode), text)
         return text
 
     def erase_value(self, text: str) -> str:
@@ -168,10 +197,10 @@ class MentionEraser:
     def _is_id(self, field: str, number: float) -> bool:
         return number in self._numbers and field not in self._metric_fields
 
-    def _spellings(self, text: str) -> dict[str, str]:
-        """Return the plain or percent-encoded IDs that may occur in a text, longest first, mapped to the plain ID."""
-        spellings: dict[str, str] = {}
-        for word in _WORD.findall(text):
+    def _spellings(self, text: str) -> dict[str, Callable[[str], str]]:
+        """Return the plain or percent-encoded IDs that may occur in a text, longest first, each with its decoder."""
+        spellings: dict[str, Callable[[str], str]] = {}
+        for word in _WORD.findall(_ascii_lower(text)):
             spellings |= self._by_word.get(word, {})
         return dict(sorted(spellings.items(), key=lambda item: -len(item[0])))
 
@@ -196,7 +225,7 @@ class MentionEraser:
 
     def _search_texts(self, texts: pa.Array) -> Booleans:
         validity, offsets, buffer = texts.buffers()
-        data = buffer.to_pybytes() if buffer else b""
+        data = buffer.to_pybytes().lower() if buffer else b""
         if len(self._encoded) <= _MAX_IDS_FOR_BYTE_SEARCH and not any(spelling in data for spelling in self._encoded):
             return np.zeros(len(texts), np.bool_)
 
@@ -224,6 +253,14 @@ def possible_ids(text: str) -> set[str]:
         for index, first in enumerate(words):
             parts.update(value[first.start() : last.end()] for last in words[index : index + _MAX_ID_WORDS])
     return {part for part in parts if len(part) >= MIN_SEARCHED_ID_LENGTH}
+
+
+def _ascii_lower(text: str) -> str:
+    return text.encode(errors="surrogatepass").lower().decode(errors="surrogatepass")
+
+
+def _in_any_case(spelling: str, pattern: str) -> re.Pattern[str]:
+    return re.compile(pattern.format(f"(?ai:{re.escape(spelling)})"))
 
 
 def _is_long_number(identifier: str) -> bool:

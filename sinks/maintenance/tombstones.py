@@ -37,6 +37,11 @@ def attribute_id(name: str, value: str) -> str:
     return f"{name}\0{value}"
 
 
+def any_case_id(identifier: str) -> str:
+    """Return the tombstone key for the mentions of an ID in any capitals. It matches no unit."""
+    return f"\0\0{identifier.lower()}"
+
+
 class TombstoneStore:
     """The forgotten IDs of a lake, as of the last `refresh`."""
 

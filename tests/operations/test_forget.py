@@ -11,7 +11,9 @@ import pytest
 from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
+from contracts.records import Record
 from contracts.wire.positions import PositionSet
+from operations.forget.records import ForgottenRecords
 from operations.forget.request import ErasureRequest, ErasureResult
 from sinks.replay_ledger import ReplayLedger
 from sinks.storage import open_storage
@@ -198,3 +200,59 @@ def test_keep_facts_warns_that_metrics_from_tables_change(tmp_path: Path) -> Non
     world.work("everything")
     [note] = forget(world, "chat_1", keep_facts=True).notes
     assert note.startswith("--keep-facts changes the metrics from tables (paid)")
+
+
+@pytest.mark.parametrize(
+    ("identifier", "spelling"),
+    [
+        ("ann@example.com", "Ann@Example.COM"),
+        ("6F9619FF-8B86-D011-B42D-00C04FC964FF", "6f9619ff-8b86-d011-b42d-00c04fc964ff"),
+        ("zoë@example.com", "ZOË@EXAMPLE.COM"),
+    ],
+)
+@pytest.mark.slow_variations
+def test_a_mention_in_other_capitals_is_replaced(tmp_path: Path, identifier: str, spelling: str) -> None:
+    world = World(tmp_path, 1)
+    attributes = {"friend": spelling, "page": f"/people/{quote(spelling, safe='')}", "plan": "Pro"}
+    world.publish(exposure(identifier, 0), exposure("closed", 0, attributes=attributes))
+    world.work("everything")
+    world.publish(exposure("open", 100, attributes=attributes))
+    world.publish(*(outcome("open", 100, eventId=f"paid/{text}") for text in (identifier, spelling)))
+    world.work()
+
+    assert forget(world, identifier).remaining == []
+
+    assert files_naming(world, identifier) == files_naming(world, spelling) == []
+    assert world.query("SELECT count(DISTINCT event_id) FROM open_events WHERE kind = 'outcome'") == [(2,)]
+    assert world.query("SELECT unit_id, attributes['plan'] FROM facts") == [("closed", "Pro")]
+    assert ForgottenRecords(world.storage).mentions(Record(0, 1, 0, None, f"ask {spelling}".encode()))
+
+
+def test_a_unit_whose_id_differs_only_in_capitals_stays_with_its_mentions_and_is_reported(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    world.publish(exposure("aB3dE9", 0), exposure("Ab3De9", 0), outcome("Ab3De9", 0, eventId="Ab3De9/1"))
+    world.publish(exposure("other", 0, attributes={"friend": "Ab3De9", "guest": "aB3dE9"}))
+    world.work("everything")
+    kept = "SELECT unit_id, event_id, attributes['friend'] FROM events WHERE unit_id <> 'aB3dE9' ORDER BY ALL"
+    before = world.query(kept)
+
+    [problem] = forget(world, "aB3dE9").remaining
+
+    assert "Ab3De9 differs only in capitals" in problem
+    assert (world.query(kept), files_naming(world, "aB3dE9")) == (before, [])
+    assert not ForgottenRecords(world.storage).mentions(Record(0, 1, 0, None, b"ask Ab3De9"))
+
+
+def test_an_attribute_that_differs_only_in_capitals_stays_until_it_is_named(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    world.publish(
+        *(exposure(f"chat_{n}", 0, attributes={"mail": f"{name}@example.com"}) for n, name in enumerate(("jo", "Jo")))
+    )
+    world.work("everything")
+
+    [problem] = forget(world, attributes=[("mail", "jo@example.com")]).remaining
+    assert "Jo@example.com differs only in capitals" in problem
+    assert world.query("SELECT unit_id, attributes['mail'] FROM facts") == [("chat_1", "Jo@example.com")]
+
+    assert forget(world, attributes=[("mail", "Jo@example.com")]).remaining == []
+    assert world.query("FROM facts") == []
