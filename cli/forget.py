@@ -17,15 +17,19 @@ from rich.text import Text
 
 from cli.console import ExitCode, JsonOption, print_result, print_table
 from cli.progress import delayed_progress
-from contracts.errors import KafkaError, SettingsError, UnreadableTable
+from contracts.errors import KafkaError, LakeError, NotPermitted, SettingsError, UnreadableTable
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
+from operations.forget import restoring
 from operations.forget.external_data import ExternalCopy, await_workers, copies_outside, source_topics
 from operations.forget.request import ErasureRequest
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_checks import TopicDescription
 from pipeline.runtime.kafka.topics import describe_topics
-from pipeline.runtime.settings import load
+from pipeline.runtime.settings import Settings, load
+from sinks.committing.lineage import newest_manifests
+from sinks.maintenance.tombstones import TombstoneCutoff
+from sinks.storage import open_storage
 from unit_metrics.files.ids import read_ids
 
 _MAX_SHOWN: Final = 20  # items printed per list; --json prints all items
@@ -74,6 +78,12 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
             help="Keep the data of closed windows under a random unit ID. Metrics from external tables still change.",
         ),
     ] = False,
+    restored: Annotated[
+        bool, typer.Option("--restored", help="After a restore: repeat the deletions that the backup lacks.")
+    ] = False,
+    damaged_lake: Annotated[
+        str | None, typer.Option(metavar="LAKE", help="With --restored: read these deletions from the old lake too.")
+    ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be removed.")] = False,
     as_json: JsonOption = False,
 ) -> None:
@@ -85,7 +95,12 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     file_ids = _read_list(file, column)
     ids = {*(units or ()), *file_ids} - {""}
     attributes = {*map(_parse_attribute, attribute or ())}
-    if not (ids or attributes):
+    repeats = dict[str, TombstoneCutoff]()
+    if restored or damaged_lake:
+        if ids or attributes or not restored:
+            raise SettingsError("--restored takes no IDs, and --damaged-lake requires it; see: evidence forget --help")
+        ids, repeats = _find_returned_ids(settings, damaged_lake)
+    elif not (ids or attributes):
         raise SettingsError("nothing to forget: name a unit, --from or --attribute; see: evidence forget --help")
 
     erasure = ErasureRequest(
@@ -94,11 +109,13 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
         attributes,
         keep_facts=keep_facts,
         has_sources=bool(source_topics(settings)),
+        repeats=repeats,
         clock=Clock().now,
         new_id=lambda: uuid4().hex[:12],
     )
+    writes = not dry_run and bool(ids or attributes or repeats)
     with delayed_progress() as erasure.progress:
-        erased = erasure.preview() if dry_run else erasure.run(partial(await_workers, settings, erasure.progress))
+        erased = erasure.run(partial(await_workers, settings, erasure.progress)) if writes else erasure.preview()
     if rows := [
         line for line in erased.not_found if line in file_ids and column is None and re.search("[,;\t|]", line)
     ]:
@@ -108,6 +125,7 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
 
     topics = dict[str, TopicDescription]()
     if not (dry_run or erased.incomplete_reason):
+        erased.notes += _copy_tombstones(settings)
         with suppress(KafkaError):
             topics = describe_topics(settings)
     forgotten = ForgetResult(
@@ -128,6 +146,35 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
         _print_report(forgotten, requested=len(ids | {value for _, value in attributes}))
     if erased.incomplete_reason or (erased.remaining and not dry_run):
         raise typer.Exit(ExitCode.PARTLY)
+
+
+def _find_returned_ids(settings: Settings, damaged_lake: str | None) -> tuple[set[str], dict[str, TombstoneCutoff]]:
+    """Return the forgotten IDs that a restore has brought back, and the tombstones that it has lost."""
+    storage = open_storage(settings.lake)
+    copies = [restoring.read_tombstones(damaged_lake)] if damaged_lake else []
+    with delayed_progress() as progress:
+        if not any(manifest.is_local for manifest in newest_manifests(storage)):
+            if reason := await_workers(settings, progress):  # an ID may come back with any unread record
+                raise LakeError(reason)
+            try:
+                copies += restoring.read_copies(settings)
+            except NotPermitted:
+                if not damaged_lake:
+                    raise
+        lost = restoring.lost_tombstones(restoring.read_tombstones(settings.lake), copies)
+        ids = restoring.recover_ids(storage, lost, progress)
+    return ids, {digest: cutoff for _, cutoffs in lost for digest, cutoff in cutoffs.items()}
+
+
+def _copy_tombstones(settings: Settings) -> list[str]:
+    """Copy the tombstones to Kafka. Return a note if that fails: the units are forgotten all the same."""
+    try:
+        restoring.copy_tombstones(settings)
+    except KafkaError as error:
+        fix = f"give this user Create, Read and Write on {restoring.tombstone_topic(settings)}"
+        cause = fix if isinstance(error, NotPermitted) else error
+        return [f"Kafka has no copy of this deletion, so a restore needs --damaged-lake to repeat it: {cause}."]
+    return []
 
 
 def _read_list(file: Path | None, column: str | None) -> set[str]:

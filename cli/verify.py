@@ -2,16 +2,18 @@
 
 import json
 import re
+from contextlib import suppress
 from typing import Annotated, Final
 
 import typer
 
 from cli.console import ExitCode, JsonOption, print_result
 from cli.progress import delayed_progress
-from contracts.errors import SettingsError
+from contracts.errors import LakeError, NotPermitted, SettingsError
 from operations.audit.audit import audit
 from operations.audit.topics import AuditedTopics
 from operations.dead_letters.reading import parse_time_or_age
+from operations.forget.restoring import lost_tombstones, read_copies, read_tombstones
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.settings import Settings, load
@@ -50,8 +52,21 @@ def verify(
     else:
         for line in report.lines():
             print_result(line)
+    if not lake_only:
+        _check_deletions(settings)
     if not report.clean:
         raise typer.Exit(ExitCode.WRONG)
+
+
+def _check_deletions(settings: Settings) -> None:
+    """Raise LakeError if Kafka knows of an `evidence forget` that the lake has lost."""
+    with suppress(NotPermitted):
+        copies = read_copies(settings)
+        own = read_tombstones(settings.lake)
+        if lost_tombstones(own, (copy for copy in copies if copy.lake_id == own.lake_id)):
+            raise LakeError(
+                "the lake has lost a deletion of users, as after a restore; run: evidence forget --restored"
+            )
 
 
 def _parse_start(settings: Settings, text: str) -> tuple[tuple[str, int], int]:

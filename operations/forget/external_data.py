@@ -139,7 +139,7 @@ def copies_outside(
         yield ExternalCopy(f"the table {path}", "delete the units in the system that writes it")
     yield ExternalCopy(
         "backups, exports and notebooks",
-        "delete the units from these copies; if you restore a backup of the lake, run this again",
+        "delete the units from these copies; after a restore of the lake, run: evidence forget --restored",
     )
 
 

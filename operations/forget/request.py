@@ -14,7 +14,7 @@ import hmac
 import secrets
 import shlex
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
@@ -72,6 +72,8 @@ class ErasureRequest:
     keep_facts: bool = False
     has_sources: bool = False
     """Whether a relay is in use. A relay may publish a unit's old events later, with new Kafka timestamps."""
+    repeats: Mapping[str, TombstoneCutoff] = field(default_factory=dict)
+    """After a restore: the lost tombstones by digest, from which `ids` were recovered. They are stored at the end."""
     clock: Callable[[], Instant]
     new_id: Callable[[], str]
     progress: Progress = no_progress
@@ -97,7 +99,8 @@ class ErasureRequest:
         unit_attributes = {metric.unit for metric in self.metrics if metric.unit}
         self._attributes = {*self.attributes, *((name, unit) for name in unit_attributes for unit in self.ids)}
 
-        request = msgspec.json.encode([lake_id, sorted(self.ids), sorted(self.attributes)])
+        # A repetition that was killed recovers fewer IDs the next time, but must find its journal.
+        request = msgspec.json.encode([lake_id, None if self.repeats else sorted(self.ids), sorted(self.attributes)])
         self._journal_name = f"{Folder.FORGETTING}/{hashlib.sha256(request).hexdigest()[:32]}.json"
         self._journal = _Journal(secrets.token_bytes(32), set())
         with suppress(FileNotFoundError):
@@ -142,6 +145,8 @@ class ErasureRequest:
         if not self._result.incomplete_reason:
             cutoffs |= {attribute_id(*attribute): cutoff for attribute in self._attributes}
         self._tombstones.add(cutoffs, self.new_id)
+        if self.repeats:
+            self._tombstones.add_digests(self.repeats, self.new_id)
 
         result = self._finish(dry_run=False)
         self._storage.delete(self._journal_name)

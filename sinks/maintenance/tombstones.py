@@ -42,6 +42,10 @@ def any_case_id(identifier: str) -> str:
     return f"\0\0{identifier.lower()}"
 
 
+def salted_digest(lake_id: str, identifier: str) -> str:
+    return blake2b((lake_id + identifier).encode(errors="replace"), digest_size=16).hexdigest()
+
+
 class TombstoneStore:
     """The forgotten IDs of a lake, as of the last `refresh`."""
 
@@ -50,15 +54,15 @@ class TombstoneStore:
         self.latest = NOT_FORGOTTEN
         """The latest cutoff of any ID. No record after it is forgotten, so live traffic needs no lookups."""
         self._storage = storage
-        self._salt = lake_id.encode()
-        self._cutoffs: dict[str, TombstoneCutoff] = {}
+        self._lake_id = lake_id
+        self.by_digest: dict[str, TombstoneCutoff] = {}
         self._files: set[str] = set()
         self._lock = threading.Lock()
         self.refresh()
 
     def cutoff(self, identifier: str) -> TombstoneCutoff:
         """Return the times up to which the records of an ID are forgotten."""
-        return self._cutoffs.get(self._digest(identifier), NOT_FORGOTTEN)
+        return self.by_digest.get(salted_digest(self._lake_id, identifier), NOT_FORGOTTEN)
 
     def refresh(self) -> None:
         """Read what was added since the last call. Raises DamagedFile."""
@@ -73,19 +77,20 @@ class TombstoneStore:
                 self._files.add(name)
 
     def add(self, cutoffs: Mapping[str, TombstoneCutoff], new_id: Callable[[], str]) -> None:
-        """Store tombstones for these IDs. All tombstones are written to one new file, which replaces the old files."""
+        """Store tombstones for these IDs."""
+        self.add_digests({salted_digest(self._lake_id, key): cutoff for key, cutoff in cutoffs.items()}, new_id)
+
+    def add_digests(self, cutoffs: Mapping[str, TombstoneCutoff], new_id: Callable[[], str]) -> None:
+        """Store tombstones by their digests. All tombstones are written to one new file, which replaces the others."""
         self.refresh()
-        self._merge({self._digest(identifier): cutoff for identifier, cutoff in cutoffs.items()})
+        self._merge(cutoffs)
         name = f"{Folder.FORGOTTEN}/{new_id()}.json"
-        self._storage.create_once(name, msgspec.json.encode(self._cutoffs, order="sorted"))
+        self._storage.create_once(name, msgspec.json.encode(self.by_digest, order="sorted"))
         self._storage.delete(*self._files - {name})
         self._files = {name}
 
     def _merge(self, cutoffs: Mapping[str, TombstoneCutoff]) -> None:
         with self._lock:
             for digest, cutoff in cutoffs.items():
-                self._cutoffs[digest] = cutoff.union(self._cutoffs.get(digest, NOT_FORGOTTEN))
+                self.by_digest[digest] = cutoff.union(self.by_digest.get(digest, NOT_FORGOTTEN))
                 self.latest = self.latest.union(cutoff)
-
-    def _digest(self, identifier: str) -> str:
-        return blake2b(self._salt + identifier.encode(errors="replace"), digest_size=16).hexdigest()

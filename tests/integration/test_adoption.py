@@ -94,7 +94,7 @@ def test_the_commands_on_the_backups_page_work(on_apache: Deployment, checkout: 
 
     on_apache.publish([outcome("stays", 1), *(exposure(unit, 90) for unit in UNITS)])
     on_apache.read_to_end()
-    (on_apache.home / "forgotten.txt").write_text("leaves\n")
+    assert on_apache.evidence("forget", "leaves").returncode == 0
     shutil.rmtree(f"{lake}/tables")
     shell(on_apache, restore)
     assert [(fact["unit_id"], fact["outcomes"]) for fact in on_apache.facts()] == [("stays", 1)]

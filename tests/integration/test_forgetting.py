@@ -1,10 +1,16 @@
 """Units are forgotten while a worker runs, together with what it has not read or committed yet."""
 
 import json
+import shutil
 from collections.abc import Callable
+from pathlib import Path
 
+import pytest
+
+from operations.forget.restoring import read_copies
 from sinks.storage import open_storage
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
+from tests.support.kafka.brokers import ApacheKafka
 from tests.support.lake.searching import files_with
 
 
@@ -17,10 +23,40 @@ def test_a_unit_is_forgotten_while_a_worker_runs(embedded: str, deploy: Callable
         command = deployment.evidence("forget", "leaves", "--json")
         assert command.returncode == 0, command.stderr
         assert json.loads(command.stdout)["removed"] == {"facts": 1, "joined": 2, "open": 1}
+        assert json.loads(command.stdout)["notes"] == []
         deployment.publish([outcome("stays", 41), exposure("last", 80)])
         worker.until(lambda: len(deployment.rows("facts")) == 3, "the facts of later windows")
         worker.process.terminate()
         assert worker.wait() == 0
     assert {fact["unit_id"] for fact in deployment.facts()} == {"stays", "later"}
     assert files_with(open_storage(deployment.settings.lake), "leaves") == []
+    assert deployment.evidence("verify").returncode == 0
+
+
+@pytest.mark.nightly(except_for=["backup"])
+@pytest.mark.parametrize("start", ["backup", "new lake"])
+def test_kafka_alone_tells_a_restored_lake_who_was_forgotten(
+    apache: ApacheKafka, deploy: Callable[..., Deployment], start: str
+) -> None:
+    deployment = deploy(apache.bootstrap, partitions=1)
+    lake = Path(deployment.settings.lake)
+    deployment.publish([*pair("leaves", 0), *pair("stays", 0)])
+    deployment.read_to_end()
+    shutil.copytree(lake, deployment.home / "backup")
+    assert deployment.evidence("forget", "leaves").returncode == 0
+    assert deployment.evidence("verify").returncode == 0
+    assert "leaves" not in str(read_copies(deployment.settings))
+
+    shutil.rmtree(lake)
+    if start == "backup":
+        shutil.copytree(deployment.home / "backup", lake)
+        audit = deployment.evidence("verify")
+        assert (audit.returncode, "evidence forget --restored" in audit.stderr) == (1, True)
+    else:
+        deployment = deployment.with_settings(group=f"{deployment.settings.group}-new")
+        deployment.read_to_end()
+
+    assert deployment.evidence("forget", "--restored").returncode == 0
+    assert files_with(open_storage(str(lake)), "leaves") == []
+    assert files_with(open_storage(str(lake)), "stays")
     assert deployment.evidence("verify").returncode == 0

@@ -2,6 +2,7 @@
 
 import json
 import random
+import shutil
 from pathlib import Path
 from urllib.parse import quote
 
@@ -15,11 +16,13 @@ from contracts.records import Record
 from contracts.wire.positions import PositionSet
 from operations.forget.records import ForgottenRecords
 from operations.forget.request import ErasureRequest, ErasureResult
+from operations.forget.restoring import Tombstones, lost_tombstones, read_tombstones, recover_ids
 from sinks.replay_ledger import ReplayLedger
 from sinks.storage import open_storage
 from sinks.waivers import Waiver, waivers_in_force, write_waiver
 from tests.support.kafka.memory_cluster import Killed, World
 from tests.support.pipeline.lab import FLAG, contract, exposure, outcome, unit_event
+from unit_metrics.tasks.progress import no_progress
 
 
 @pytest.fixture(autouse=True)
@@ -256,3 +259,58 @@ def test_an_attribute_that_differs_only_in_capitals_stays_until_it_is_named(tmp_
 
     assert forget(world, attributes=[("mail", "Jo@example.com")]).remaining == []
     assert world.query("FROM facts") == []
+
+
+def restore(world: World, backup: Path) -> list[Tombstones]:
+    """Replace the lake with a backup and catch up; return the tombstones that are lost."""
+    damaged = read_tombstones(world.lake)
+    shutil.rmtree(world.lake)
+    shutil.copytree(backup, world.lake)
+    world.work()
+    return lost_tombstones(read_tombstones(world.lake), [damaged])
+
+
+def repeat(world: World, lost: list[Tombstones], wait=lambda: "") -> ErasureResult:
+    return forget(world, *recover_ids(world.storage, lost, no_progress), repeats=lost[0].cutoffs, wait=wait)
+
+
+@pytest.mark.slow
+def test_a_restored_lake_repeats_the_lost_deletions_from_their_hashes(tmp_path: Path) -> None:
+    world = World(tmp_path / "lake", 1)
+    world.publish(exposure("returns", 0), exposure("u1", 0), exposure("chat_1", 0, attributes={"customer": "cust_42"}))
+    world.work("everything")
+    forget(world, "returns")
+    world.publish(exposure("returns", 100))
+    world.work()
+    shutil.copytree(world.lake, tmp_path / "backup")
+    world.publish(exposure("stays", 100, attributes={"page": "/to/Ann%40Example.com/"}))
+    world.publish(outcome("stays", 100, caller=48151623))
+    world.work()
+    forget(world, "u1", "ann@example.com", "48151623", attributes=[("customer", "cust_42")])
+    world.publish(exposure("CHAT_1", 101))
+
+    lost = restore(world, tmp_path / "backup")
+    forgotten = ("chat_1", "cust_42", "Ann@Example.com", "48151623")
+    assert all(files_naming(world, identifier) for identifier in forgotten)
+    repeat(world, lost)
+
+    assert not any(files_naming(world, identifier) for identifier in forgotten)
+    units = world.query("SELECT DISTINCT unit_id FROM all_events ORDER BY ALL")
+    assert units == [("CHAT_1",), ("returns",), ("stays",)]
+    assert lost_tombstones(read_tombstones(world.lake), lost) == []
+
+
+def test_a_killed_repetition_leaves_no_id_in_its_journal(tmp_path: Path) -> None:
+    def die() -> str:
+        raise Killed
+
+    world = World(tmp_path / "lake", 1)
+    world.publish(exposure("chat_1", 0))
+    world.work()
+    shutil.copytree(world.lake, tmp_path / "backup")
+    forget(world, "chat_1")
+    lost = restore(world, tmp_path / "backup")
+    with pytest.raises(Killed):
+        repeat(world, lost, wait=die)
+    repeat(world, lost_tombstones(read_tombstones(world.lake), lost))
+    assert files_naming(world, "chat_1") == []

@@ -303,6 +303,11 @@ def create_topics(
     return [CreatedTopic(name, topics[name].partitions, name not in existing, problems.get(name, "")) for name in names]
 
 
+def create_permanent_topic(client: AdminClient, name: str) -> None:
+    """Create a topic of one partition that keeps its records forever. Raises KafkaError."""
+    _create(client, [_TopicLayout(1, None, DEFAULT_MESSAGE_BYTES).new_topic(name, replication=-1)])
+
+
 def prepare_dead_letter_topics(settings: Settings) -> list[str]:
     """Create the missing dead-letter topics of a worker, and return their names.
 
