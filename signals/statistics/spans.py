@@ -120,6 +120,9 @@ class SpanMeans:
     estimate: Floats
     """The mean, adjusted to the rate of outliers in the longest span."""
     variance: Floats
+    weight: Floats
+    usual_size: Floats
+    """By window: the size of the values other than 0, in the longest span of all variations; NaN if there are none."""
 
     @staticmethod
     def terms(total: Floats, size: Floats, threshold: float) -> list[Floats]:
@@ -146,10 +149,18 @@ class SpanMeans:
         unseen = _UNSEEN_OUTLIER_FACTOR * (usual_mean[-1] + outlying_mean)
         outlying_variance = (outlying_squares[-1] + unseen**2) / count[-1] ** 2
         usual_variance = (1 + scaling) ** 2 * usual_squares / count**2
-        return cls(units, np.sign(units) * total / np.maximum(size, 1), estimate, usual_variance + outlying_variance)
+
+        squares, amounts = (usual_squares + outlying_squares)[-1], (np.abs(usual) + np.abs(outlying))[-1]
+        usual_size = squares.sum(axis=0) / np.where(amounts.any(axis=0), amounts.sum(axis=0), np.nan)
+        observed = np.sign(units) * total / np.maximum(size, 1)
+        return cls(units, observed, estimate, usual_variance + outlying_variance, weight, usual_size)
 
     def surprise(self, null_value: float, *, is_above: bool) -> Floats:
-        """Use the tail of a gamma distribution for positive means, and else that of a normal distribution."""
+        """Use the tail of a gamma distribution for positive means, and else that of a normal distribution.
+
+        Zeros have no variance, so they are tested like a count. If purchases are about 50, a mean of 2 needs 4 of them
+        in 100 units. The chance of seeing none is e^-4.
+        """
         mean = self.estimate
         variance = np.maximum(self.variance, 1e-300)
         with np.errstate(over="ignore"):
@@ -157,6 +168,8 @@ class SpanMeans:
         if null_value > 0:
             ratio = np.clip(mean / null_value, 1 / _MAX_RATIO, _MAX_RATIO)
             exponent = np.where(mean > 0, mean**2 / variance * (ratio - 1 - np.log(ratio)), exponent)
+            size = np.nan_to_num(self.usual_size, nan=_UNSEEN_OUTLIER_FACTOR * null_value)
+            exponent = np.where(mean == 0, self.weight * null_value / np.maximum(size, null_value), exponent)
 
         is_beyond = mean > null_value if is_above else mean < null_value
         return np.where(is_beyond & (self.units > 0), exponent / math.log(10), 0.0)
