@@ -4,31 +4,38 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY, HOUR, Duration, Instant
 from contracts.flag_files.fields import MetricRule
 from contracts.flags import Metric
+from contracts.metrics.traits import NEARLY_ALL_SHARE, is_unknown_without_field
 from contracts.text.formatting import percent
 from contracts.wire.columns import Kind
-from signals.rules.detector import WAITED_MINUTES, ChartScale, RuleSeries, TimeRange, wait_of
+from signals.rules.detector import WAITED_MINUTES, ChartScale, RuleSeries, SignalNumbers, TimeRange, wait_of
 from signals.rules.queries import by_variation_sql
 from signals.rules.threshold_watch import watch_variations
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal
 from signals.statistics.threshold_significance import LONGEST_SPAN, span_lengths
 from signals.statistics.windows import STEP
-from signals.unit_values.observations import EventArrays
+from signals.unit_values.observations import IGNORED, EventArrays
 from signals.unit_values.observing import observe_metric, required_columns
 from signals.unit_values.query import UnitSelection, units_sql
 from signals.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
 from signals.unit_values.timeline import MetricTimeline, improves_with_events
-from sinks.formats.arrays import Integers
+from sinks.formats.arrays import Integers, is_run_start
 
 MAX_OUTCOME_DELAY: Final[Duration] = HOUR
 """How long to wait for outcomes that are published late. After that, the flag is taken to be unused."""
 
 _MAX_SLOW_EVENT_SPAN: Final = 3 * DAY
+
+_SAMPLED_EVENTS: Final = 20_000
+
+_WITHOUT_ZEROS: Final = "without_zeros"
+"""A number of a signal that counted only the units with an event, although its metric is a sum."""
 
 
 class MetricThresholdDetector(ThresholdDetector[MetricRule]):
@@ -92,14 +99,20 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         A unit counts immediately, unless later events could bring it back within the threshold. In that case, it counts
         when its metric window ends.
         """
-        if self._is_bad_without_event or self._improves_with_events:
+        metric = self.metric
+        if self._expects_event_of_each_unit(observations):
+            metric = replace(metric, missing=None)
+            observations = replace(
+                observations, value=np.where(np.isinf(observations.value), IGNORED, observations.value)
+            )
+        elif self._is_bad_without_event or self._improves_with_events:
             is_needed = (observations.time >= since - self._lead_time) | observations.has_versions
             timeline = MetricTimeline(self.contract, self.metric, observations.at(is_needed))
             if self._is_bad_without_event or timeline.is_repeated():
                 return SlidingUnits.of_ended_windows(timeline)
 
-        timeline = MetricTimeline(self.contract, self.metric, select_recent(self.metric, observations, since))
-        if self.metric.missing is None:
+        timeline = MetricTimeline(self.contract, metric, select_recent(metric, observations, since))
+        if metric.missing is None:
             return SlidingUnits.of_outcomes(timeline)
         return SlidingUnits.of_exposures(timeline)
 
@@ -114,9 +127,13 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         Evaluating windows before their outcomes arrive could raise or end a signal wrongly.
         """
         times = observations.time[~observations.is_exposure]
-        if not len(times) or (self.metric.missing is not None and not self._is_bad_without_event):
+        is_provisional = self.metric.missing is not None and not self._is_bad_without_event
+        if not len(times) or (is_provisional and not self._expects_event_of_each_unit(observations)):
             return 0
         return min(max(until - int(times.max()), 0), MAX_OUTCOME_DELAY) // STEP * STEP
+
+    def count_causes(self, observations: EventArrays, variation: int, since: Instant, until: Instant) -> SignalNumbers:  # noqa: ARG002
+        return {_WITHOUT_ZEROS: 1} if self._expects_event_of_each_unit(observations) else {}
 
     def finding(self, signal: Signal) -> str:
         name = self.rule.metric
@@ -165,12 +182,29 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
         since = signal.evidence.since
         until = signal.evidence.until
+        metric = replace(self.metric, missing=None) if _WITHOUT_ZEROS in signal.evidence.numbers else self.metric
         if wait := wait_of(signal):
             question = UnitSelection("ended windows", since - wait, until - wait, until)
         else:
-            question = UnitSelection("outcomes" if self.metric.missing is None else "exposures", since, until, until)
+            question = UnitSelection("outcomes" if metric.missing is None else "exposures", since, until, until)
         excess = f"value - {self.bound}" if self.is_upper else f"{self.bound} - value"
-        return units_sql(self.contract, self.metric, question), f"nullif(greatest({excess}, 0), 0)"
+        return units_sql(self.contract, metric, question), f"nullif(greatest({excess}, 0), 0)"
+
+    def _expects_event_of_each_unit(self, observations: EventArrays) -> bool:
+        """Return whether nearly all units pay a summed expense, so that a unit's 0 only means that its bill is due.
+
+        If bills come 15 minutes late, those zeros would hide any cost in a window of 15 minutes. The newer half of the
+        units is left out for the same reason.
+        """
+        if not is_unknown_without_field(self.metric) or not self.is_upper:
+            return False
+        sample = observations.at(observations.unit % (len(observations) // _SAMPLED_EVENTS + 1) == 0)
+        exposures = sample.at(sample.is_exposure).by_unit()
+        entries = exposures.at(is_run_start(exposures.unit))
+        has_event = np.isin(entries.unit, sample.unit[~sample.is_exposure & (sample.value != IGNORED)])
+        if not has_event.any():
+            return False
+        return bool(has_event[entries.time <= np.median(entries.time[has_event])].mean() >= NEARLY_ALL_SHARE)
 
     @property
     def _is_bad_without_event(self) -> bool:

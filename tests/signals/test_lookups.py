@@ -148,3 +148,16 @@ def test_a_rule_on_a_summed_expense_takes_zeros_for_real_unless_nearly_all_units
         if play.rng.random() < share:
             play.send("outcomes", day, unit, variation, event="billed", spend=amount + play.rng.random() / 10)
     assert bool(fired(play, 6 * HOUR)) == fires
+
+
+def test_the_query_of_a_signal_about_late_bills_leaves_out_the_units_without_one(tmp_path):
+    spend = {"event": "billed", "field": "spend", "kind": "mean", "aggregate": "sum", "goal": "decrease"}
+    rules = {"dear": {"metric": "spend", "above": 2, "window": "1h"}}
+    metrics = {"solved": SOLVED, "spend": spend | {"window": "1h"}}
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=[], rollbackWhen=rules)
+    for day, unit, variation in play.units(0, 3 * HOUR, 1_200):
+        play.call(day, unit, variation)
+        play.send("outcomes", day + HOUR / 2, unit, variation, event="billed", spend=1 + 7 * (variation != "control"))
+    [signal] = fired(play, 3 * HOUR)
+    [detector] = detectors_of(play.contract())
+    assert {row[0]: row[-1] for row in play.ask(detector.query(signal))} == {"control": 1, "candidate": 8}

@@ -171,3 +171,26 @@ def test_harm_to_returning_users_is_found_long_before_their_window_ends():
 def test_returning_users_are_not_independent_evidence():
     users = replace(USERS, regulars=60, per_minute=0.5)
     assert not any(fires(users, np.random.default_rng(seed)) for seed in range(3))
+
+
+@pytest.mark.parametrize(("hour", "rules"), [(2, []), (4, ["threshold"])])
+def test_units_without_a_purchase_fire_a_rule_only_once_enough_purchases_are_overdue(hour, rules):
+    """To reach the threshold, the candidate needs 8 purchases by hour 2, and 24 by hour 4."""
+    revenue = metric("field: v, kind: mean, aggregate: sum, goal: increase")
+    purchases = sent("outcome", MINUTE, ~IS_CANDIDATE & (LUCK[0] < 0.2), 50)
+    assert fired(revenue, [THRESHOLD("below: 2")], sent("exposure"), purchases, hour=hour) == rules
+
+
+@pytest.mark.parametrize(
+    ("share", "amount", "rules"),
+    [
+        pytest.param(1, 3, [], id="the same bills"),
+        pytest.param(1, 15, ["threshold"], id="dearer bills"),
+        pytest.param(0.2, 15, [], id="rare refunds"),
+    ],
+)
+def test_late_bills_hide_no_cost_from_a_threshold(share, amount, rules):
+    cost = metric("field: v, kind: mean, aggregate: sum, goal: decrease")
+    is_dearer = IS_CANDIDATE & (UNITS >= 1_900)
+    bills = sent("outcome", 30 * MINUTE, LUCK[0] < share, np.where(is_dearer, amount, 3) + LUCK[1])
+    assert fired(cost, [THRESHOLD("above: 6.5")], sent("exposure"), bills) == rules
