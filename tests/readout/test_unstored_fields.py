@@ -283,3 +283,16 @@ def test_a_new_rule_judges_no_unit_whose_text_was_not_stored(tmp_path):
     for observed in (in_worker, in_backtest):
         units = {detector.name: len(detector.units(observed[detector], 0).arrivals) for detector in detectors}
         assert units == {"negated": 400, "flagless": 400, "number": 800, "real": 800, "attribute": 800}
+
+
+@pytest.mark.parametrize(("edit", "value"), [(0, 1), (700, None)], ids=["an early filter", "a filter after the test"])
+def test_a_field_that_begins_after_a_test_takes_no_result_away(tmp_path, edit, value):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 2)])
+    for number in range(800):
+        if number == edit:
+            play.edit(metrics={"solved": SOLVED, "real": happened(synthetic={"not": True})}, guardrailMetrics=[])
+        day, unit, variation = number / 200, f"u{number}", ("control", "candidate")[number % 2]
+        fields = {"synthetic": number % 20 == 0} if day >= 3 else {}
+        play.call(day, unit, variation)
+        play.send("outcomes", day + MINUTE, unit, variation, event="closed", **fields)
+    assert row(play.read(), "real").value == value

@@ -126,7 +126,8 @@ class DataHorizon:
 
 def _find_unstored_fields(reader: SnapshotReader, history: ExperimentHistory) -> dict[str, UnstoredField]:
     used = {contract: span for contract, _, span in history.versions if span and span.until > history.span.since}
-    fields = {metric.name: find_unstored_field(reader, metric, used) for metric in history.contract.plain_metrics}
+    metrics = history.contract.plain_metrics
+    fields = {metric.name: find_unstored_field(reader, metric, used, history.test_span.until) for metric in metrics}
     return {name: field for name, field in fields.items() if field}
 
 

@@ -166,7 +166,7 @@ class ExperimentHistory:
         is_outdated = (
             self._ran_route_replaced_in(self._contracts_of_same_test(candidate)) & is_compared
         ) | is_other_unit
-        before = traffic.extent(is_outdated & self._test_span.contains(traffic.last))
+        before = traffic.extent(is_outdated & self.test_span.contains(traffic.last))
         return max(before.until if before else self.span.since, self.reassigned_at, self.returned_at)
 
     @property
@@ -199,10 +199,10 @@ class ExperimentHistory:
         tested = [
             version.contract
             for version in self.experiment_versions
-            if version.used and version.used.since < self._test_span.until
+            if version.used and version.used.since < self.test_span.until
         ]
-        has_ended = self.traffic.last.max(initial=0) >= self._test_span.until
-        is_of_test = self._test_span.contains(self.traffic.last)
+        has_ended = self.traffic.last.max(initial=0) >= self.test_span.until
+        is_of_test = self.test_span.contains(self.traffic.last)
 
         for contract in reversed(tested):
             for name, route in contract.variations.items():
@@ -306,7 +306,7 @@ class ExperimentHistory:
                 yield name
 
     @cached_property
-    def _test_span(self) -> TimeSpan:
+    def test_span(self) -> TimeSpan:
         """The time of the experiment, up to the end of its A/B test."""
         tests = self.spans_of_states(["ab"])
         is_over = bool(tests) and self.contract.state_at(tests[-1].until) in {"decision", "cleanup"}

@@ -68,9 +68,12 @@ def has_added_fields(metrics: Iterable[Metric], versions: Sequence[Contract]) ->
 
 
 def find_unstored_field(
-    reader: SnapshotReader, metric: Metric, used: Mapping[Contract, TimeSpan]
+    reader: SnapshotReader, metric: Metric, used: Mapping[Contract, TimeSpan], test_end: Instant = ALL_TIME.until
 ) -> UnstoredField | None:
-    """Return the field of a metric that the lake lacks for longest. `used` has the span of each version's exposures."""
+    """Return the field of a metric that the lake lacks for longest. `used` has the span of each version's exposures.
+
+    If a test has ended with its filter in place, a field that is first sent later does not take its result away.
+    """
     if not used:
         return None
     fields = (_check_field(reader, metric, field, used) for field in find_added_fields(metric, used))
@@ -79,7 +82,10 @@ def find_unstored_field(
     for condition in custom_conditions(metric):
         if condition.is_negated and not condition.has_null:
             since = unknown.until if unknown else min(span.since for span in used.values())
-            unknown = _find_first_sent(reader, metric, condition, since) or unknown
+            first_sent = _find_first_sent(reader, metric, condition, since)
+            was_in_place = any(condition.field in each.named_fields and used[each].since < test_end for each in used)
+            if first_sent and (first_sent.until < test_end or not was_in_place):
+                unknown = first_sent
     return unknown
 
 
