@@ -170,6 +170,19 @@ def test_failures_without_a_flag_a_unit_or_a_key_make_no_winner(tmp_path):
     assert_expands(play, at_once=False)
 
 
+def test_events_that_had_no_unit_before_the_test_either_hold_nothing(tmp_path):
+    play = DamagePlay(tmp_path)
+    of_guest = {"event": "done", "unitId": None, "solved": True}
+    play.publish(0.05, "", of_guest)
+    for day, unit, variation in play.users():
+        play.publish(day, "", of_guest)
+        for task in play.tasks(day, unit, variation):
+            play.publish(day, unit, without(without(task, "flagKey"), "variation"))
+    result = play.read()
+    assert result.next_step == "expand"
+    assert "without the flag or a unit of the test" in str(result.proofs)
+
+
 def test_users_outside_the_test_who_get_controls_route_hold_nothing(tmp_path):
     play = DamagePlay(tmp_path)
     for day, unit, _ in play.better_users():

@@ -7,8 +7,13 @@ WITH rejected AS MATERIALIZED (
     FROM unresolved
     WHERE stage <> 'close' AND NOT is_unread AND (
         names_flag OR unit_id IN (SELECT unit FROM entries)
-        -- A metric's event without a flag or a unit could be about any unit.
-        OR (flag_key IS NULL AND unit_id IS NULL AND event IN (SELECT event FROM metrics WHERE reads_flagless))
+        -- A metric's event without a flag or a unit could be about any unit. But if such events came before any
+        -- candidate ran, they have no unit by nature, like the purchases of guests.
+        OR (flag_key IS NULL AND unit_id IS NULL AND event IN (
+            SELECT event FROM metrics WHERE reads_flagless
+            EXCEPT
+            SELECT event FROM unresolved WHERE flag_key IS NULL AND unit_id IS NULL AND epoch_us(record_time) < $first_candidate_call
+        ))
     )
 ),
 arrived AS (
