@@ -250,7 +250,7 @@ class Cause(Enum):
         "unfit",
         "{lacks:share} of {variation}'s values for {metrics} are missing, or 0 despite output tokens, against "
         "{other_lacks:share} of {other}'s: does a model have no price?",
-        PRICE_FIX + " If the model is free, add {free} to the metric.",
+        PRICE_FIX + " If the model is free, add {free} to the metric. Do the same if the zeros are cache hits.",
     )
     LACKS_CALLS = CauseWording(
         "unfit",
