@@ -67,11 +67,11 @@ export function optionalText(value: unknown, field: string, report: Report, maxL
   return optional(report, () => text(idText(value), field, maxLength));
 }
 
-/** Returns the options that all events have, without the invalid ones. */
+/** Returns the options that all events have, without invalid IDs. Throws for an invalid time. */
 function validOptions(options: EventOptions, report: Report): EventOptions {
   const { at, eventId, traceId, userRequestId } = options ?? {};
   return {
-    at: at ? optional(report, () => time(at)) : undefined,
+    at: at === undefined || at === null ? undefined : time(at),
     eventId: optionalText(eventId, "eventId", report),
     traceId: optionalText(traceId, "traceId", report),
     userRequestId: optionalText(userRequestId, "userRequestId", report),
@@ -89,7 +89,7 @@ export function outcome(
 ): Message {
   const values = Object.entries(metrics ?? {}).filter(([name, value]) => optional(report, () => isMetric(name, value)));
   const valid = validOptions(options, report);
-  const fields = { ...Object.fromEntries(values), ...versionField(options?.version, valid, report) };
+  const fields = { ...Object.fromEntries(values), ...versionField(options?.version, valid) };
   return encode("outcome", unit, event, { ...valid, eventId: valid.eventId ?? newId }, fields, report);
 }
 
@@ -114,12 +114,11 @@ function isMetric(name: string, value: unknown): boolean {
 }
 
 /** Throws without the ID and the time, since the correction would count beside the outcome that it corrects. */
-function versionField(version: number | undefined, { eventId, at }: EventOptions, report: Report): object {
+function versionField(version: number | undefined, { eventId, at }: EventOptions): object {
   if (version === undefined || version === null) return {};
   if (!eventId || !at) throw new TypeError("version requires the eventId and the time (at) of the corrected outcome");
-  if (Number.isFinite(version) && version >= 0) return { "evidence.version": version };
-  report("version should be a number from 0 up");
-  return {};
+  if (!Number.isFinite(version) || version < 0) throw new TypeError("version should be a number from 0 up");
+  return { "evidence.version": version };
 }
 
 /** Names the route that has answered a request without an assignment. */
@@ -193,7 +192,7 @@ function encode(
 function flagFields({ flagKey, experimentKey, variation, attributes, segments }: Assignment, report: Report): object {
   const texts: Record<string, string> = {};
   for (const [name, value] of Object.entries(attributes ?? {})) {
-    const attribute = idText(value);
+    const attribute = isValue(value) ? String(value) : idText(value);
     if (typeof attribute === "string") texts[name] = attribute;
     else if (value !== undefined && value !== null) report(`the attribute ${name} should be a string`);
   }
@@ -221,6 +220,7 @@ function idText(value: unknown): unknown {
   return typeof value === "bigint" || Number.isSafeInteger(value) ? String(value) : value;
 }
 
+/** The present is no substitute for an invalid time: an old event would count in the wrong window. */
 function time(at: Date): Date {
   if (Number.isFinite(at.getTime?.())) return at;
   throw new TypeError("at should be a valid Date");

@@ -33,8 +33,8 @@ const RETRY_MS = 1_000;
 const REFUSAL_MS = 300_000;
 /** Kafka's error codes for a batch that is too large. */
 const TOO_LARGE = [10, 18];
-/** Kafka's error codes for an unknown or invalid topic, a missing permission, an invalid time or record. */
-const REFUSED = [3, 17, 29, 32, 87];
+/** Kafka's error codes for an unknown or invalid topic, a missing permission, an invalid time, login or record. */
+const REFUSED = [3, 17, 29, 31, 32, 58, 87, "KafkaJSSASLAuthenticationError"];
 
 export function kafkaPublisher(producer: Producer, options: KafkaOptions = {}): Publisher {
   checkOptions("kafkaPublisher()", options, ["topics", "maxMessages", "maxBytes", "timeoutMs"]);
@@ -48,7 +48,7 @@ class KafkaPublisher extends Publisher {
   /** One queue per topic, so that a failing topic does not delay the others. */
   readonly #queues: Record<Kind, Queued[]> = { exposure: [], outcome: [], guardrail: [] };
   #bytes = 0;
-  #firstConnection?: Promise<void>;
+  #firstConnection?: Promise<unknown>;
 
   constructor(producer: Producer, options: KafkaOptions) {
     super();
@@ -93,25 +93,26 @@ class KafkaPublisher extends Publisher {
           maxBatchLength = Math.ceil(messages.length / 2);
           continue;
         }
-        refusedAt = hasCode(error, REFUSED) ? (refusedAt ?? performance.now()) : undefined;
         this.warn(`cannot publish to ${topic}; retrying`, String(error));
         await sleep(RETRY_MS, undefined, { ref: false });
-        await this.#connect();
+        const refusal = [await this.#connect(), error].find((cause) => hasCode(cause, REFUSED));
 
         const now = performance.now();
-        if (now - (refusedAt ?? now) >= REFUSAL_MS) this.#dropFirst(queue, messages.length, "delivery_failed", error);
+        refusedAt = refusal ? (refusedAt ?? now) : undefined;
+        if (now - (refusedAt ?? now) >= REFUSAL_MS) this.#dropFirst(queue, messages.length, "delivery_failed", refusal);
         this.#dropFirst(queue, queue.filter((message) => message.expiresAt <= now).length, "timed_out", error);
       }
     }
     unfinished.queues.delete(queue);
   }
 
-  /** A service that awaits `connect` itself cannot start while the brokers are down. */
-  async #connect(): Promise<void> {
+  /** Returns any error. A service that awaits `connect` itself cannot start while the brokers are down. */
+  async #connect(): Promise<unknown> {
     try {
       await this.#producer.connect?.();
-    } catch {
-      // The next attempt to send reports the error.
+      return undefined;
+    } catch (error) {
+      return error;
     }
   }
 
@@ -127,10 +128,10 @@ class KafkaPublisher extends Publisher {
   }
 }
 
-/** Returns whether a broker has answered with one of the codes. kafkajs wraps the error of its last retry. */
-function hasCode(error: unknown, codes: number[]): boolean {
-  const { code, cause } = Object(error);
-  return codes.includes(code) || (cause !== undefined && hasCode(cause, codes));
+/** Returns whether a broker has answered with one of the codes or names. kafkajs wraps the error of its last retry. */
+function hasCode(error: unknown, codes: (number | string)[]): boolean {
+  const { code, name, cause } = Object(error);
+  return codes.includes(code ?? name) || (cause !== undefined && hasCode(cause, codes));
 }
 
 function firstBatch(queue: Queued[], maxLength: number): { key: string; value: string }[] {

@@ -40,7 +40,7 @@ test("events of a failing topic expire without delaying other topics; batches fi
 });
 
 /** Returns a client whose every attempt to send takes ten minutes, and fails with the next error. */
-function failingWith(t: TestContext, errors: object[]) {
+function failingWith(t: TestContext, errors: object[], connect?: Producer["connect"]) {
   const now = performance.now.bind(performance);
   let skippedMs = 0;
   t.mock.method(performance, "now", () => now() + skippedMs);
@@ -48,7 +48,7 @@ function failingWith(t: TestContext, errors: object[]) {
     skippedMs += 600_000;
     if (errors.length) throw errors.shift();
   };
-  return new Evidence(kafkaPublisher({ send }));
+  return new Evidence(kafkaPublisher({ send, connect }));
 }
 
 test("an event outlasts an outage, and a refusal while the brokers come back", async (t) => {
@@ -60,6 +60,15 @@ test("an event outlasts an outage, and a refusal while the brokers come back", a
 
 test("an event that the brokers keep refusing is dropped", async (t) => {
   const evidence = failingWith(t, [{ code: 29 }, { cause: { code: 3 } }]);
+  evidence.outcome("u", "done");
+  assert.equal(await evidence.flush(3_600_000), 0);
+  assert.deepEqual(evidence.counts().dropped, { delivery_failed: 1 });
+});
+
+test("so is an event of a user who may not log in, or write anything", async (t) => {
+  const refusals = [{ code: 31 }, { name: "KafkaJSSASLAuthenticationError" }, { code: 31 }];
+  const disconnected = new Error("The producer is disconnected");
+  const evidence = failingWith(t, [disconnected, disconnected], () => Promise.reject(refusals.shift()));
   evidence.outcome("u", "done");
   assert.equal(await evidence.flush(3_600_000), 0);
   assert.deepEqual(evidence.counts().dropped, { delivery_failed: 1 });
@@ -96,11 +105,24 @@ test("an invalid optional argument costs only its field", () => {
   const odd = {} as never;
   const unit = { ...assignment, reason: odd, experimentKey: odd, attributes: { plan: "pro", cart: odd } };
   evidence.run(unit, (run) => run.executed(promised), { traceId: "t", userRequestId: odd });
-  evidence.guardrail(unit, "pii", true, { severity: "info", confirmed: odd, at: odd, eventId: odd, traceId: "t" });
+  evidence.guardrail(unit, "pii", true, { severity: "info", confirmed: odd, eventId: odd, traceId: "t" });
   for (const event of [published.exposures[0], published.guardrails[0]])
     assert.deepEqual([event?.traceId, event?.attributes], ["t", { plan: "pro" }]);
   assert.equal(published.exposures[0]?.userRequestId, published.exposures[0]?.eventId);
   assert.deepEqual(evidence.counts().dropped, {});
+});
+
+test("an event with an invalid time or version is dropped, since it would count wrongly", () => {
+  const { evidence } = recording();
+  evidence.outcome("u", "done", {}, { at: "2026-06-07T00:00:00Z" as never });
+  evidence.outcome("u", "done", {}, { at: new Date(), eventId: "e", version: "2" as never });
+  assert.partialDeepStrictEqual(evidence.counts(), { acknowledged: 0, dropped: { invalid: 2 } });
+});
+
+test("attributes that an exclusion may name are published as text", () => {
+  const { evidence, published } = recording();
+  evidence.outcome({ ...assignment, attributes: { staff: true, score: 0.5 } as never }, "done");
+  assert.deepEqual(published.outcomes[0]?.attributes, { staff: "true", score: "0.5" });
 });
 
 test("flush gives up on a producer that hangs", async () => {

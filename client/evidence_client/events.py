@@ -120,14 +120,6 @@ def optional_id(value: object, field: str, optional: OptionalField) -> str | Non
     return None
 
 
-def optional_time(at: object, now: float, optional: OptionalField) -> str | None:
-    """Return `at` as RFC 3339 in UTC; None if it is None or invalid."""
-    if at is not None:
-        with optional:
-            return time_of(at, now)
-    return None
-
-
 def request_ids(trace_id: str | None, user_request_id: str | None) -> Body:
     """Return the fields that name the trace and the request of an event, unless None."""
     ids = {"traceId": trace_id, "userRequestId": user_request_id}
@@ -139,7 +131,7 @@ def settings(values: object, optional: OptionalField) -> dict[str, str]:
     texts = {}
     for name, value in _entries(values, "settings should map names to strings, numbers and booleans", optional):
         with optional:
-            texts[_validate_text(name, "the name of a setting")] = _format_setting(value, f"the setting {name!r}")
+            texts[_validate_text(name, "the name of a setting")] = _format_value(value, f"the setting {name!r}")
     return texts
 
 
@@ -148,21 +140,16 @@ def outcome(assignment: Assignment | str, event: object, values: Body, optional:
     return _common_fields(assignment, event, optional) | values
 
 
-def version_field(version: object, event_id: str | None, timestamp: str | None, optional: OptionalField) -> Body:
-    """Return the field by which an outcome replaces its earlier versions, unless None or invalid.
-
-    Raises InvalidEvent without the ID and the time, since the correction would count beside the outcome it corrects.
-    """
+def version_field(version: object, event_id: str | None, timestamp: str | None) -> Body:
+    """Return the field by which an outcome replaces its earlier versions, unless None. Raises InvalidEvent."""
     if version is None:
         return {}
     if event_id is None or timestamp is None:
         raise InvalidEvent("version requires the event_id and the time (at) of the outcome that it corrects")
-    with optional:
-        number = _validate_number(version, "version")
-        if isinstance(number, bool) or number < 0:
-            raise InvalidEvent("version should be a number from 0 up")
-        return {"evidence.version": number}
-    return {}
+    number = _validate_number(version, "version")
+    if isinstance(number, bool) or number < 0:
+        raise InvalidEvent("version should be a number from 0 up")
+    return {"evidence.version": number}
 
 
 def validate_metrics(metrics: object, optional: OptionalField) -> Body:
@@ -264,7 +251,7 @@ def _validate_attributes(attributes: object, optional: OptionalField) -> dict[st
     for key, value in _entries(attributes, "attributes should map names to strings", optional):
         with optional:
             name = _validate_text(key, "the name of an attribute")
-            texts[name] = _validate_text(id_text(value), f"the attribute {name!r}", MAX_VALUE_BYTES, min_length=0)
+            texts[name] = _format_value(id_text(value), f"the attribute {name!r}", MAX_VALUE_BYTES)
     return texts
 
 
@@ -285,11 +272,11 @@ def _validate_text(value: object, field: str, max_length: int = MAX_NAME_LENGTH,
     return str.__str__(value)
 
 
-def _format_setting(value: object, field: str) -> str:
+def _format_value(value: object, field: str, max_length: int = MAX_NAME_LENGTH) -> str:
     """Return the text that the value has in a flag file: `true`, `0.2`, and `1` for 1.0."""
     if hasattr(value, "__float__") and not isinstance(value, str):
         return json.dumps(_validate_number(value, field)).removesuffix(".0")
-    return _validate_text(value, field, min_length=0)
+    return _validate_text(value, field, max_length, min_length=0)
 
 
 def _validate_number(value: object, field: str) -> bool | int | float:

@@ -39,6 +39,7 @@ class Evidence:
     callback is called. An assignment of None (no flag decided anything) is counted as `no_assignment`.
 
     An ID may be a string, a UUID or an integer. An invalid optional argument is left out, and counted as `odd_value`.
+    An invalid `at` or `version` drops the event, which would count wrongly without it.
     """
 
     def __init__(  # noqa: PLR0913  # all arguments except the publisher are optional
@@ -124,7 +125,7 @@ class Evidence:
         identity, timestamp = self._id_and_time(event_id, at)
         values = self._feedback_ids(trace_id, user_request_id)
         values |= events.validate_metrics(metrics, self._optional)
-        values |= events.version_field(version, identity, timestamp, self._optional)
+        values |= events.version_field(version, identity, timestamp)
         build = partial(events.outcome, event=event, values=values, optional=self._optional)
         self._publish("outcome", units, build, identity, timestamp)
 
@@ -293,9 +294,12 @@ class Evidence:
         self.skip("no_assignment", "no flag assigned a variation, or its assignment was not kept")
 
     def _id_and_time(self, event_id: Id | None, at: datetime | None) -> tuple[str | None, str | None]:
-        """Return the ID and the timestamp that the caller gave an event; each is None unless it is valid."""
-        identity = events.optional_id(event_id, "eventId", self._optional)
-        return identity, events.optional_time(at, self.now(), self._optional)
+        """Return the ID and the timestamp that the caller gave an event, if any.
+
+        Raises InvalidEvent for an invalid time. With the present time, an old event would count in the wrong window.
+        """
+        timestamp = None if at is None else events.time_of(at, self.now())
+        return events.optional_id(event_id, "eventId", self._optional), timestamp
 
     def _feedback_ids(self, trace_id: Id | None, user_request_id: Id | None) -> events.Body:
         """Return the fields by which an outcome or guardrail names its request."""

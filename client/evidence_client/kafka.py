@@ -80,6 +80,7 @@ Each tuple has the explanation for the error message, followed by the values tha
 POLL_S: Final = 0.01  # how long the sender sleeps before it checks for new events and acknowledgements
 IDLE_S: Final = 0.05  # the same if no acknowledgement is expected
 BATCH: Final = 100  # events produced between two polls: 0.3 ms in which other threads may have to wait
+REFUSED_LOGIN_S: Final = 120.0  # how long events wait while logins are refused; a cluster may only throttle them
 PURGE_S: Final = 0.5  # the timeout for the delivery reports of purged events, which usually take 10 ms
 
 REASONS: Final[Mapping[int, DropReason]] = {
@@ -87,6 +88,7 @@ REASONS: Final[Mapping[int, DropReason]] = {
     KafkaError.MSG_SIZE_TOO_LARGE: "too_large",
 }
 FATAL: Final = KafkaError._FATAL  # noqa: SLF001  # how `produce` reports it, and not with `KafkaError.fatal`
+LOGIN_REFUSED: Final = KafkaError._AUTHENTICATION  # noqa: SLF001
 PURGED: Final = (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT)  # noqa: SLF001
 
 
@@ -251,9 +253,7 @@ class KafkaPublisher(Publisher):
     def _start(self) -> None:
         if self._thread is not None:
             return
-        sender = SenderLoop(
-            self._queue, self._topics, self._ledger, lambda: Producer(self._configuration, logger=librdkafka_log)
-        )
+        sender = SenderLoop(self._queue, self._topics, self._ledger, self._configuration)
         # Assigned first, because under gevent other requests run while the thread starts.
         self._thread = threading.Thread(target=sender.run, name="evidence-client", daemon=True)
         try:
@@ -289,17 +289,20 @@ class SenderLoop:
         queue: deque[Message | Purge],
         topics: Mapping[Kind, str],
         ledger: DeliveryLedger,
-        make_producer: Callable[[], Producer],
+        configuration: Mapping[str, Any],
     ) -> None:
-        """Store the arguments; `run` calls `make_producer` for the first event."""
+        """Store the arguments; `run` creates the producer for the first event."""
         self._queue = queue
         self._topics = topics
         self._ledger = ledger
-        self._make_producer = make_producer
+        self._configuration = configuration
         self._producer: Producer | None = None
         self._pid = os.getpid()
         self._in_flight = 0  # the number of produced events that have no delivery report yet
         self._purged: list[Message] = []  # events that the producer has given back unsent
+        self._has_answers = False  # whether a broker has accepted or refused any event of this producer
+        self._login_refused_at: float | None = None  # the first refusal since the last acknowledgement
+        self._refusal: KafkaError | None = None  # set when logins have been refused for too long
 
     def run(self) -> None:
         """Send queued events until a `Purge` ends the sender."""
@@ -309,6 +312,7 @@ class SenderLoop:
                 is_running = self._run_once()
             except Exception:  # noqa: PERF203  # it costs nothing since Python 3.11
                 log.exception("unexpected error in the thread that sends events; it continues")
+        self._producer = None  # its error callback refers to this object, so only a later collection would free it
 
     def _run_once(self) -> bool:
         """Send some events, handle acknowledgements, report losses; return whether to continue."""
@@ -320,8 +324,7 @@ class SenderLoop:
         for _ in range(min(BATCH, len(self._queue))):
             entry = self._queue.popleft()
             if isinstance(entry, Purge):
-                for message in self._take_back():
-                    self._ledger.fail(message.size, "unsent", "no broker had acknowledged it at shutdown")
+                self._drop(self._take_back(), "unsent", "no broker had acknowledged it at shutdown")
                 self._ledger.report(at_once=True)
                 entry.is_done = True
                 return not entry.ends_sender
@@ -332,6 +335,9 @@ class SenderLoop:
                 self._producer.poll(0)
             except KafkaException as failure:  # a fatal producer error, which any call of `poll` may raise
                 self._replace_producer(failure.args[0])
+        if refusal := self._refusal:
+            self._drop(self._take_back(), "delivery_failed", refusal.str())
+            self._refusal = None
         self._ledger.report()
         return True
 
@@ -363,10 +369,21 @@ class SenderLoop:
                 raise
             self._hand_over(self._replace_producer(refusal.args[0]), message)
 
+    def _make_producer(self) -> Producer:
+        self._has_answers = False
+        return Producer({**self._configuration, "error_cb": self._on_error}, logger=librdkafka_log)
+
     def _replace_producer(self, error: KafkaError) -> Producer:
-        """Replace a producer that will never send again, and return the new producer, which gets the unsent events."""
+        """Replace a producer that will never send again, and return the new producer, which gets the unsent events.
+
+        If the brokers have refused the producer itself, as for a user who may write nothing, its events are dropped.
+        """
         log.error("the producer has failed and is replaced: %s", error.str())
-        self._queue.extendleft(reversed(self._take_back()))
+        unsent = self._take_back()
+        if self._has_answers:
+            self._queue.extendleft(reversed(unsent))
+        else:
+            self._drop(unsent, "delivery_failed", error.str())
         self._producer = call_blocking(self._make_producer)
         return self._producer
 
@@ -380,14 +397,30 @@ class SenderLoop:
         self._in_flight -= 1
         key, value = record.key() or b"", record.value() or b""
         size = len(key) + len(value)
-        if error is None:
-            self._ledger.acknowledge(size)
-        elif error.code() in PURGED:
+        if error is not None and error.code() in PURGED:
             kind = next(kind for kind in TOPICS if self._topics[kind] == record.topic())
             self._purged.append(Message(kind, key, value))
+            return
+
+        self._has_answers = True
+        if error is None:
+            self._login_refused_at = None
+            self._ledger.acknowledge(size)
         else:
             reason = REASONS.get(error.code(), "delivery_failed")
             self._ledger.fail(size, reason, f"{record.topic()}: {error.str()}")
+
+    def _on_error(self, error: KafkaError) -> None:
+        if error.code() == LOGIN_REFUSED:
+            self._login_refused_at = self._login_refused_at or time.monotonic()
+            if time.monotonic() - self._login_refused_at >= REFUSED_LOGIN_S:
+                self._refusal = error
+        if callback := self._configuration.get("error_cb"):
+            callback(error)
+
+    def _drop(self, messages: list[Message], reason: DropReason, why: str) -> None:
+        for message in messages:
+            self._ledger.fail(message.size, reason, why)
 
     def _take_back(self) -> list[Message]:
         """Empty the producer's queue, and return the events that no broker has acknowledged."""

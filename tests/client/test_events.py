@@ -277,10 +277,16 @@ def test_invalid_optional_fields_of_an_assignment_and_a_route_are_left_out() -> 
     assert not {"reason", "experimentKey", "confirmed"} & {*exposure, *guardrail}
 
 
-@pytest.mark.parametrize("fault", [{"event_id": 1.5}, {"at": "yesterday"}])
-def test_a_correction_that_cannot_name_its_outcome_is_dropped(fault) -> None:
+def test_attributes_that_an_exclusion_may_name_are_published_as_text() -> None:
+    published = MemoryPublisher()
+    Evidence(published).outcome(assigned(attributes={"staff": True, "tier": 2.0, "score": 0.5}), "answered")
+    assert published.outcomes[0]["attributes"] == {"staff": "true", "tier": "2", "score": "0.5"}
+
+
+@pytest.mark.parametrize("fault", [{"event_id": 1.5}, {"at": "yesterday"}, {"version": "2"}])
+def test_a_correction_that_cannot_replace_its_outcome_is_dropped(fault) -> None:
     evidence = Evidence(MemoryPublisher())
-    evidence.outcome(assigned(), "judged", version=2, **{"event_id": "e", "at": datetime.now(UTC), **fault})
+    evidence.outcome(assigned(), "judged", **{"version": 2, "event_id": "e", "at": datetime.now(UTC), **fault})
     assert evidence.counts().dropped == {"invalid": 1}
 
 
@@ -293,11 +299,13 @@ def test_a_correction_that_cannot_name_its_outcome_is_dropped(fault) -> None:
         pytest.param(datetime(2126, 6, 7, tzinfo=UTC), "s ahead of the clock", id="future"),
     ],
 )
-def test_an_event_with_an_invalid_time_gets_the_present_time(at: Any, why: str, caplog) -> None:  # anything
-    published = MemoryPublisher()
-    Evidence(published, clock=lambda: 1_800_000_000).outcome(assigned(), "answered", {}, at=at)
-    assert [outcome["timestamp"] for outcome in published.outcomes] == ["2027-01-15T08:00:00.000000Z"]
-    assert why in caplog.text
+def test_an_event_with_an_invalid_time_is_dropped(at: Any, why: str) -> None:  # anything
+    losses: list[Loss] = []
+    evidence = Evidence(MemoryPublisher(losses.append))
+    evidence.outcome(assigned(), "answered", {}, at=at)
+    [loss] = losses
+    assert loss.reason == "invalid"
+    assert why in loss.why
 
 
 def test_values_that_raise_on_any_use_are_reported_as_dropped() -> None:

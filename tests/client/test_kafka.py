@@ -251,6 +251,36 @@ def test_a_fatal_error_loses_only_the_events_that_the_broker_refused() -> None:
     assert (publisher.counts().acknowledged, publisher.counts().dropped) == (19, {"delivery_failed": 1})
 
 
+def test_events_of_a_user_who_may_write_nothing_are_dropped() -> None:
+    init_producer_id = 22
+    losses: list[Loss] = []
+    names: Any = dict.fromkeys(("exposure", "outcome", "guardrail"), "t")
+    with mock_brokers(["t"], {init_producer_id: [KafkaError.CLUSTER_AUTHORIZATION_FAILED] * 1_000}, 0) as address:
+        publisher = KafkaPublisher({"bootstrap.servers": address}, topics=names, on_loss=losses.append)
+        for _ in range(3):
+            publisher.publish(message(1))
+        assert publisher.close(10) == 0
+    assert publisher.counts().dropped == {"delivery_failed": 3}
+    assert "authorization failed" in losses[0].why
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("patience_s", "dropped"), [(0, {"delivery_failed": 1}), (120, {})])
+def test_events_are_dropped_if_logins_stay_refused(
+    apache: ApacheKafka, monkeypatch: pytest.MonkeyPatch, patience_s: float, dropped: dict[str, int]
+) -> None:
+    monkeypatch.setattr("evidence_client.kafka.REFUSED_LOGIN_S", patience_s)
+    errors: list[KafkaError] = []
+    login = {"sasl.mechanism": "PLAIN", "sasl.username": USERNAME, "sasl.password": "outdated"}
+    tls = {"security.protocol": "SASL_SSL", "ssl.ca.location": str(apache.certificates.ca)}
+    publisher = KafkaPublisher({"bootstrap.servers": apache.secure, "error_cb": errors.append, **login, **tls})
+    publisher.publish(message(1))
+    until(lambda: any("uthentication" in error.str() for error in errors))
+    publisher.flush(1)
+    assert publisher.counts().dropped == dropped
+    publisher.close(0)
+
+
 def test_events_wait_for_a_new_producer_if_produce_meets_the_fatal_error(monkeypatch: pytest.MonkeyPatch) -> None:
     class Slow(Producer):  # type: ignore[misc]  # which is untyped
         """A producer that has time to fail between two events of a batch."""

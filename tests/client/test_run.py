@@ -311,8 +311,8 @@ def test_a_correction_has_a_version_and_needs_the_id_and_time_of_its_outcome(pub
     evidence.run(assigned()).outcome("judged", {"solved": False}, **correction)
     for fault in ({"event_id": None}, {"at": None}, {"version": -1}, {"version": "2"}):
         evidence.outcome("ada", "judged", {"solved": False}, **correction | fault)
-    assert [outcome.get("evidence.version") for outcome in published.outcomes] == [2, 2, None, None]
-    assert evidence.counts().dropped["invalid"] == 2
+    assert [outcome["evidence.version"] for outcome in published.outcomes] == [2, 2]
+    assert evidence.counts().dropped["invalid"] == 4
 
 
 def test_outcomes_can_be_recorded_later_with_a_stored_assignment(published: MemoryPublisher) -> None:
