@@ -2,14 +2,16 @@
 
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
+import duckdb
 import pyarrow as pa
 
 from contracts.dead_letters import DeadLetter
-from contracts.errors import WrongLake
+from contracts.durations import Instant
+from contracts.errors import NotPermitted, SettingsError, WrongLake
 from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.wire.columns import KINDS, Kind
@@ -19,6 +21,7 @@ from operations.publishing import SyntheticMessage, publish
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.flags.in_use import FlagsInUse
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topic_reader import KafkaReader, OffsetSpan
 from pipeline.runtime.kafka.topics import create_topics, describe_topics
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
@@ -41,9 +44,11 @@ _RELOAD_S: Final = 12  # one worker finds a new flag file within 5 s, and the ot
 _BUFFERED_BYTES: Final = 48 * 2**20
 _CLOSE_BYTES: Final = 150 * 10**6
 
-_EVENTS: Final = """
-    SELECT kind, flag_key, event, unit_id, epoch_us(event_time) AS time,
+_COMPARED: Final = """
+    SELECT kind, nullif(flag_key, '') AS flag_key, event, unit_id, epoch_us(event_time) AS time,
         coalesce(event_id, (checksum & 4294967295) || '@' || epoch_us(event_time)) AS identity
+"""
+_EVENTS: Final = f"""{_COMPARED}
     FROM (FROM events UNION ALL BY NAME FROM unjoined
         UNION ALL BY NAME FROM open_events UNION ALL BY NAME FROM unit_events)
 """
@@ -56,6 +61,43 @@ class KafkaDestination:
         """Raise KafkaUnavailable now, before files are read."""
         self._settings = settings
         self._topics_exist = describe_topics(settings).keys() >= {*settings.topics}
+
+    def reject_changed_rows(self, spool: EventSpool, book: ContractBook) -> None:
+        """Raise SettingsError if a row was published with other values: both versions would count."""
+        if self._topics_exist and (row := spool.first_changed_row(self._published(book, *spool.span()))):
+            file, line = row
+            raise SettingsError(
+                f"{file}:{line}: this row was published with other values, and would count again. Nothing was "
+                "imported; leave out the published rows, or name a new flag with --flag. If it is a further row, "
+                "import it in one file with the published rows"
+            )
+
+    def _published(self, book: ContractBook, first: Instant, last: Instant) -> Iterator[pa.RecordBatchReader]:
+        """Yield the lake's events between two times, and those that no worker has stored, if this user may read."""
+        settings = self._settings
+        storage = open_storage(settings.lake)
+        manifests = newest_manifests(storage) if storage.exists(LAKE_FILE) else []
+        if manifests:
+            with closing(connect(settings.lake, flag_views=False)) as lake, translated_errors(settings.lake):
+                yield stream_batches(lake.sql(f"{_EVENTS} WHERE time BETWEEN {first} AND {last}"), 100_000)
+
+        stored = {
+            (topic.name, manifest.partition): topic.next_offset
+            for manifest in manifests
+            for topic in manifest.topics.values()
+        }
+        reader = KafkaReader(settings)
+        decoder = BatchDecoder(book, settings.max_value_bytes, settings.max_future)
+        with suppress(NotPermitted), duckdb.connect() as connection:
+            for kind, topic in zip(KINDS, settings.topics, strict=True):
+                unread = {
+                    (topic, number): OffsetSpan(max(span.first, stored.get((topic, number), 0)), span.end)
+                    for number, span in reader.spans(topic).items()
+                }
+                for _, _, records in reader.read(unread):
+                    decoded = decoder.decode(kind, topic, records, Clock().now())
+                    connection.register("decoded", pa.Table.from_batches([decoded.events, decoded.unit_events]))
+                    yield stream_batches(connection.sql(f"{_COMPARED} FROM decoded"), 100_000)
 
     def write(self, batches: EventBatches, book: ContractBook, reject: BadRowHandler) -> None:
         """Publish the events. First create missing topics, or wait until workers have loaded a new flag file.

@@ -141,6 +141,9 @@ class ImportJob:
                 record = self._import_record(spool.span())
                 overlap = self._lake.drop_known(spool) if self._lake else ImportOverlap()
                 outdated = self._history.restated_by(record, overlap)
+            if isinstance(self._destination, KafkaDestination):
+                starters = {starter.contract.flag_key: starter.contract for starter in plan.starters}
+                self._destination.reject_changed_rows(spool, ContractBook({**self._book.flags, **starters}.values()))
             if not outdated:
                 self._result.known_events = overlap.known
                 self._write(plan, spool, record, connection)

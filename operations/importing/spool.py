@@ -35,6 +35,8 @@ _SCHEMA: Final = pa.schema(
 
 _BATCH_ROWS: Final = 20_000
 _KEY: Final = "md5_number(concat_ws('/', kind, flag_key, unit_id, identity))"
+# An identity that a correction changes: the hash of a row or file with a number, or the checksum of an event.
+_IS_DERIVED: Final = r"regexp_matches(identity, '^[0-9a-f]{16}[-/]\d|^\d+@\d+$')"
 
 
 class SpooledEvent(NamedTuple):
@@ -188,6 +190,39 @@ class EventSpool:
         is_mostly_matched = 2 * of_same_unit > new_count
         is_restated = is_partly_repeated or is_mostly_matched
         return ImportOverlap(known_count, omitted, is_restated)
+
+    def first_changed_row(self, published: Iterable[pa.RecordBatchReader]) -> tuple[str, int] | None:
+        """Return the file and line of a row that would count again, because it was published with other values.
+
+        Such a row is new, and takes the place of a published event that the spool lacks: it has that event's unit and
+        time. If the spool repeats other events exactly, the unit or the time is enough. An event with an ID or a
+        version of its own says for itself what it replaces. `published` has the columns of `drop_known`.
+        """
+        if not self.count(_IS_DERIVED):
+            return None
+        sql = self._connection.sql
+        first, last = self.span()
+        columns = "kind, flag_key, event, unit_id, time, identity"
+        sql(f"CREATE TABLE published AS SELECT {columns} FROM spool LIMIT 0")
+        # An event without a flag and an ID is stored without its checksum, so it cannot be compared.
+        is_comparable = f"identity IS NOT NULL AND time BETWEEN {first} AND {last}"
+        for events in published:
+            self._connection.register("events", events)
+            sql(f"INSERT INTO published SELECT {columns} FROM events WHERE {is_comparable}")
+
+        sql(f"""
+            CREATE TABLE omitted AS SELECT *, concat_ws('/', kind, flag_key, event) AS name
+            FROM published WHERE {_KEY} NOT IN (SELECT {_KEY} FROM spool)""")
+        is_known = f"{_KEY} IN (SELECT {_KEY} FROM published)"
+        is_correctable = f"{_IS_DERIVED} AND {self.count(is_known) > 0}"
+        query = f"""
+            SELECT file, line FROM (SELECT *, concat_ws('/', kind, flag_key, event) AS name FROM spool)
+            WHERE {_IS_DERIVED} AND NOT {is_known} AND NOT contains(decode(value), '"{VERSION_MARKER}"') AND (
+                (name, unit_id, time) IN (SELECT name, unit_id, time FROM omitted)
+                OR (name, unit_id) IN (SELECT name, unit_id FROM omitted WHERE {is_correctable})
+                OR (name, time) IN (SELECT name, time FROM omitted WHERE {is_correctable})
+            ) ORDER BY ALL LIMIT 1"""
+        return next(iter(sql(query).fetchall()), None)
 
     def batches(self, *, undated_first: bool) -> Iterator[tuple[Kind, pa.RecordBatch]]:
         """Yield all events by time, since a running worker closes windows as event time advances."""

@@ -143,6 +143,7 @@ def test_status_reports_missing_permissions(company):
 
 def test_a_file_is_imported(company, tmp_path):
     (tmp_path / "events.jsonl").write_bytes(exposure("u5", 0, timestamp=format_time(Clock().now())).value)
+    company.publish()  # unread records, which the command compares only if it may read them
     assert company.run("import", str(tmp_path / "events.jsonl")).returncode == 0
 
 

@@ -9,11 +9,11 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 from aiokafka import AIOKafkaConsumer
 from aiokafka.errors import KafkaError as ClientError
-from aiokafka.errors import OffsetOutOfRangeError
+from aiokafka.errors import OffsetOutOfRangeError, TopicAuthorizationFailedError
 from aiokafka.structs import TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from contracts.errors import KafkaError, KafkaUnavailable, OffsetsLost, TopicsUnfit
+from contracts.errors import KafkaError, KafkaUnavailable, NotPermitted, OffsetsLost, TopicsUnfit
 from contracts.records import Record
 from pipeline.runtime.kafka.connection import aiokafka_options, tls_failure
 from pipeline.runtime.kafka.failover import failover_consumer
@@ -247,7 +247,8 @@ async def _next_of(generator: AsyncGenerator[_Item, None]) -> _Item | None:
 def _explain(error: ClientError) -> KafkaError:
     if error.retriable:
         return KafkaUnavailable(f"cannot read from Kafka: {error}; check that the brokers are up")
-    return KafkaError(f"cannot read from Kafka: {error}; ask the cluster's administrator for permission")
+    kind = NotPermitted if isinstance(error, TopicAuthorizationFailedError) else KafkaError
+    return kind(f"cannot read from Kafka: {error}; ask the cluster's administrator for permission")
 
 
 def _format_partition(partition: TopicPartition) -> str:

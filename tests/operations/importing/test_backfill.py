@@ -1,0 +1,67 @@
+"""A row that was published cannot be replaced, so a file that would count it again is rejected."""
+
+import json
+from functools import partial
+
+import pytest
+
+from contracts.errors import SettingsError
+from tests.support.commands import environment, run
+from tests.support.importing_user import at, tickets
+
+pytestmark = pytest.mark.slow
+
+ROWS = tickets(40, solved=None, cost=lambda n, _: n + 1)
+
+
+@pytest.fixture
+def user(user, embedded, settings_for):
+    user.settings = settings_for(embedded, lake=user.settings.lake, flags=user.settings.flags)
+    return user
+
+
+def publish(user, rows, **options):
+    return user.imports("x.csv", *rows, local=False, flag="x", **options)
+
+
+def work(user, *options):
+    assert run(environment(user.settings), "worker", "--stop-at-end", *options).returncode == 0
+
+
+def corrected(**changes):
+    return [*ROWS[:5], ROWS[5] | changes, *ROWS[6:]]
+
+
+@pytest.mark.nightly(except_for=["False"])
+@pytest.mark.parametrize("is_in_lake", [False, True])
+def test_a_corrected_row_is_rejected_and_further_rows_are_added(user, is_in_lake):
+    publish(user, ROWS[:30])
+    if is_in_lake:
+        work(user)
+
+    changes = [{"cost": 100}, {"variation": "control"}, {"time": at(26)}, {"ticket": "other"}]
+    for rows in (corrected(**change) for change in changes):
+        with pytest.raises(SettingsError, match=r"x\.csv.*7.*was published with other values"):
+            publish(user, rows)
+    with pytest.raises(SettingsError, match="was published with other values"):
+        publish(user, [ROWS[5] | {"cost": 100}])
+
+    publish(user, ROWS)  # a longer export
+    publish(user, [ROWS[5] | {"time": at(27), "cost": 100}])  # another call of a known unit
+    work(user, "--close-windows")
+    assert user.query("SELECT count(*), sum(cost) FROM units_x") == [(40, sum(row["cost"] for row in ROWS) + 100)]
+
+
+@pytest.mark.nightly
+def test_an_event_with_an_id_or_a_version_is_published_beside_a_similar_event(user):
+    def publish_event(**fields):
+        event = {"event": "paid", "unitId": "t1", "timestamp": at(6), **fields}
+        return user.imports("paid.jsonl", json.dumps(event), local=False).events
+
+    publish(user, ROWS)
+    assert publish_event(amount=1) == publish_event(amount=1) == 1
+    publish_event = partial(publish_event, flagKey="x", variation="candidate")
+    assert publish_event(amount=1) == publish_event(amount=1) == 1
+    with pytest.raises(SettingsError, match="was published with other values"):
+        publish_event(amount=2)
+    assert publish_event(amount=2, **{"evidence.version": 1}) == publish_event(amount=3, eventId="second") == 1
