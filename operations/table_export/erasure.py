@@ -131,15 +131,17 @@ class Erasure:
         ]
 
     def _read_state(self) -> _State:
-        if self._state is None:
-            with suppress(FileNotFoundError, msgspec.DecodeError):
-                self._state = msgspec.json.decode(self._destination.storage.read(ERASURE_FILE), type=_State)
-            self._state = self._state or _State()
+        self._state = self._state or _read_stored_state(self._destination)
         return self._state
 
     def _write_state(self) -> None:
         self._destination.claim(read_lake_id(self._lake))
         self._destination.storage.replace(ERASURE_FILE, msgspec.json.encode(self._state))
+
+
+def may_have_forgotten_id(lake: Storage, destination: TableDestination) -> bool:
+    """Return whether no export has completed the lake's last `evidence forget` in a destination."""
+    return read_erasure(lake) not in {"", _read_stored_state(destination).completed}
 
 
 def without_forgotten(lake: Storage, rows: pa.Table) -> pa.Table:
@@ -154,3 +156,9 @@ def without_forgotten(lake: Storage, rows: pa.Table) -> pa.Table:
         _, values, row = map_entries(rows["attributes"])
         is_dropped[row[is_forgotten(values)]] = True
     return rows.filter(~is_dropped)
+
+
+def _read_stored_state(destination: TableDestination) -> _State:
+    with suppress(FileNotFoundError, msgspec.DecodeError):
+        return msgspec.json.decode(destination.storage.read(ERASURE_FILE), type=_State)
+    return _State()

@@ -9,6 +9,7 @@ from contracts.errors import EvidenceError
 from contracts.text.formatting import duration
 from operations.table_export.destination.folder import TableDestination
 from operations.table_export.destination.place import ExportDestination
+from operations.table_export.erasure import may_have_forgotten_id
 from operations.table_export.specs import TABLES
 from sinks.exports import TablesExport, read_exports
 from sinks.sql_text import string_list
@@ -43,7 +44,8 @@ def _find_table(lake: str, name: str, now: Instant) -> tuple[TablesExport, list[
 
     The lake also knows exports that were deleted since, or written to the disk of another machine.
     """
-    exports = [export for export in read_exports(open_storage(lake)) if isinstance(export, TablesExport)]
+    storage = open_storage(lake)
+    exports = [export for export in read_exports(storage) if isinstance(export, TablesExport)]
     if not exports:
         raise EvidenceError(
             f"{name} is an exported table, and this lake has no export; run: evidence export tables --to DIR"
@@ -52,7 +54,11 @@ def _find_table(lake: str, name: str, now: Instant) -> tuple[TablesExport, list[
 
     for export in exports:
         destination = TableDestination(ExportDestination(export.place, lake), export.format, lambda: now, str)
+        is_outdated = may_have_forgotten_id(storage, destination)  # before the listing, which may name replaced files
         if (table := destination.claimed_table(name)) and (paths := table.paths()):
+            if is_outdated:
+                fix = "try again after its next round" if export.is_running(now) else f"run: {export.command}"
+                raise EvidenceError(f"the export in {export.place} may still have a forgotten ID; {fix}")
             return export, paths
     best = exports[0]
     raise EvidenceError(f"the export in {best.place} has no table {name} on this machine; run: {best.command}")

@@ -9,10 +9,12 @@ import pytest
 from contracts.flags import load_contract
 from evidence_pipeline import open_lake
 from operations.forget.external_data import copies_outside
+from operations.forget.request import ErasureRequest
+from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from sinks.storage import LocalStorage, open_storage
 from tests.support.commands import run_here
-from tests.support.exported_tables import Exported, connect_to_tables
+from tests.support.exported_tables import Exported, connect_to_tables, new_id
 from tests.support.lake.compacting import copy_lake
 from tests.support.pipeline.lab import FLAG, Lab, exposure, outcome
 from tests.support.readout.lakes import joined
@@ -99,6 +101,20 @@ def test_a_query_reads_the_exported_tables_by_name(lake, tmp_path, table_format)
     for folder in ("trial", "later"):
         shutil.rmtree(tmp_path / folder)
     assert_queried(lake, tmp_path / "it's all")
+
+
+def test_a_query_refuses_the_tables_until_they_reflect_a_forget(lake, tmp_path):
+    export = "export", "tables", "--to", tmp_path / "tables"
+    units = "query", "--csv", "SELECT DISTINCT unit_id FROM requests"
+    evidence(lake, *export)
+    ErasureRequest(str(lake), ["bob"], clock=Clock().now, new_id=new_id).run(lambda: "")
+
+    refused = evidence(lake, *units)
+    assert (refused.returncode > 0, refused.stdout) == (True, "")
+    assert "may still have a forgotten ID; run: evidence export tables --to" in refused.stderr
+
+    evidence(lake, *export)
+    assert evidence(lake, *units).stdout.split()[1:] == ['"ada"']
 
 
 def test_a_query_of_a_deleted_export_names_the_command_that_wrote_it(lake, tmp_path):
