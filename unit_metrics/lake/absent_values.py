@@ -54,12 +54,9 @@ class AbsentValues:
         """Return from when windows get a metric's value. Only its events tell an unknown expense from none."""
         return self.events_since.get(flag_key, 0) if is_unknown_without_field(metric) else 0
 
-    def find_unjoined(self, flagless_events: Collection[str], stored: Collection[MetricKey]) -> set[MetricKey]:
-        """Return the metrics whose events join no facts: they come without a flag, and no fact has a value."""
-        keys = {
-            (contract.flag_key, metric.name) for contract, metric in self.metrics if metric.event in flagless_events
-        }
-        return keys.difference(stored)
+    def find_unjoined(self, flagless_events: Collection[str]) -> set[MetricKey]:
+        """Return the metrics whose events also come without a flag. These join no fact, so its 0 could be false."""
+        return {(own.flag_key, metric.name) for own, metric in self.metrics if metric.event in flagless_events}
 
     def query(self, facts: str, events: str, unjoined: Iterable[MetricKey] | None) -> str:
         """Return a query of a relation of facts, with these values. `events` is the relation with their events.

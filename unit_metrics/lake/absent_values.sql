@@ -14,13 +14,9 @@ by_version AS (
     FROM declared
     {% if finds_unjoined %}
     ANTI JOIN (
-        FROM declared
-        SEMI JOIN (
-            SELECT event FROM unit_events WHERE kind = 'outcome'
-            UNION SELECT name FROM source.deleted_names WHERE kind = 'outcome'
-        ) USING (event)
-        ANTI JOIN (SELECT DISTINCT flag_key, unnest(map_keys(metrics)) AS name FROM source.facts) USING (flag_key, name)
-    ) USING (flag_key, name)
+        SELECT event FROM unit_events WHERE kind = 'outcome'
+        UNION SELECT name FROM source.deleted_names WHERE kind = 'outcome'
+    ) USING (event)
     {% endif %}
     GROUP BY contract_version
 )

@@ -150,8 +150,7 @@ def _sum_gaps(snapshot: LakeSnapshot) -> Sums:
 
 def _find_unjoined_metrics(absent: AbsentValues, lake: LakeSnapshot, shards: Sequence[IndexedShard]) -> set[MetricKey]:
     deleted = {name for manifest in lake.manifests for kind, name in manifest.deleted_names if kind == "outcome"}
-    flagless = deleted.union(*(shard.flagless_outcomes for shard in shards))
-    return absent.find_unjoined(flagless, {key for shard in shards for key in shard.fact_metrics})
+    return absent.find_unjoined(deleted.union(*(shard.flagless_outcomes for shard in shards)))
 
 
 def _absent_checksums(

@@ -61,7 +61,7 @@ class KnownHours:
     flagless_times: Sequence[tuple[Instant, Instant]] = ()
     """The first and the last time of the events in each file of `unit_events`."""
     unjoined_metrics: Collection[MetricKey] = ()
-    """The metrics that facts leave absent, since their events name no flag."""
+    """The metrics that facts leave absent, since some of their events name no flag."""
     absent_values: Mapping[int, int] = field(default_factory=dict)
     """For each day, a checksum of what decides the values of facts without a metric's event."""
 

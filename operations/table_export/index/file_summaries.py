@@ -18,7 +18,7 @@ from operations.table_export.rows.file_rows import FileRows, hours_of_rows
 from operations.table_export.rows.request_rules import CallRecords, Trait
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.committing.manifest import FileRef, SegmentRef
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_run_start, map_entries
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 from sinks.formats.tables import day_of, read_table_file
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import Storage
@@ -73,8 +73,7 @@ class FileSummary(msgspec.Struct, frozen=True, array_like=True):
     """The days of its events."""
     flagless_outcomes: list[str]
     """The names of its outcomes without a flag."""
-    fact_metrics: dict[str, list[str]]
-    """For each flag of its facts, the metrics for which any fact has a value."""
+    flags_with_facts: list[str]
     basis: str = ""
     """What else its rows depend on: the statuses of its dead letters, or the tables that a segment overlaps."""
 
@@ -101,7 +100,7 @@ class FileReader:
         versioned = defaultdict[int, set[VersionedEvent]](set)
 
         flagless_outcomes = set[str]()
-        fact_metrics = defaultdict[str, set[str]](set)
+        flags_with_facts = set[str]()
 
         def describe(calls: CallRecords, records: Records) -> None:
             for day, trait in calls.traits_by_day():
@@ -118,8 +117,8 @@ class FileReader:
         for spec, part in ((FACTS, Part.FACTS), (PROBLEMS, Part.PROBLEMS)):
             for rows in self.rows.read(spec, file) if isinstance(file, FileRef) else ():
                 sums.append(_sum_by_hour(part, hours_of_rows(rows), self.hasher.hash_rows(rows)))
-                for flag, names in _stored_metrics(rows) if spec is FACTS else ():
-                    fact_metrics[flag].update(names)
+                if spec is FACTS:
+                    flags_with_facts.update(rows["flag_key"].unique().to_pylist())
 
         totals = add_up(sums)
         has_letters = isinstance(file, FileRef) and file.table != "events" and (totals["part"] == Part.PROBLEMS).any()
@@ -129,7 +128,7 @@ class FileReader:
             versioned={hour: sorted(events, key=repr) for hour, events in versioned.items()},
             days=records.days,
             flagless_outcomes=sorted(flagless_outcomes),
-            fact_metrics={flag: sorted(names) for flag, names in fact_metrics.items()},
+            flags_with_facts=sorted(flags_with_facts),
             basis=self.rows.ledger if has_letters else "",
         )
         return summary, records
@@ -217,16 +216,6 @@ def _versioned_events(rows: pa.Table, records: Records) -> Iterator[tuple[int, V
         versions = rows.select(["flag_key", "event"]).append_column("hour", pa.array(records.hour)).filter(has_version)
         for row in versions.group_by(versions.column_names, use_threads=False).aggregate([]).to_pylist():
             yield row["hour"], VersionedEvent(row["flag_key"], row["event"] if row["flag_key"] is None else None)
-
-
-def _stored_metrics(facts: pa.Table) -> Iterator[tuple[str, list[str]]]:
-    """Yield each flag of some facts, with the metrics that any of them has."""
-    flags = DictionaryColumn.encode(facts["flag_key"])
-    names, _, row = map_entries(facts["metrics"])
-    pairs = flags.take(row).zip_with(DictionaryColumn.encode(names))
-    stored = [pairs.values[code] for code in np.unique(pairs.codes).tolist()]
-    for flag in flags.values:
-        yield flag, [name for own_flag, name in stored if own_flag == flag]
 
 
 def _sum_by_hour(part: Part, hours: Integers | npt.NDArray[np.uint32], hashes: npt.NDArray[np.unsignedinteger]) -> Sums:

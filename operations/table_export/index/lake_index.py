@@ -37,7 +37,6 @@ from sinks.formats.arrays import Integers
 from sinks.formats.parquet import writer_partition
 from sinks.snapshot import LakeSnapshot, take_snapshot
 from sinks.storage import open_storage
-from unit_metrics.lake.absent_values import MetricKey
 from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.progress import Progress
 
@@ -80,7 +79,6 @@ class IndexedShard:
     traits: Mapping[int, set[bytes]]
     versioned: Mapping[int, set[VersionedEvent]]
     flagless_outcomes: set[str]
-    fact_metrics: set[MetricKey]
     flags_with_facts: Mapping[int, set[str]]
     """By day."""
     damaged: Sequence[tuple[LakeFile, DamagedFile]]
@@ -95,11 +93,9 @@ class IndexedShard:
         pieces = [summary.sums for summary in shard.files.values()]
         traits = defaultdict[int, set[bytes]](set)
         versioned = defaultdict[int, set[VersionedEvent]](set)
-        fact_metrics = set[MetricKey]()
         flags_with_facts = defaultdict[int, set[str]](set)
         for summary in shard.files.values():
-            for flag, names in summary.fact_metrics.items():
-                fact_metrics.update((flag, name) for name in names)
+            for flag in summary.flags_with_facts:
                 flags_with_facts[int(summary.sums["hour"][0]) // HOURS_PER_DAY].add(flag)
             for day, encoded in summary.traits.items():
                 traits[day].add(encoded)
@@ -120,7 +116,6 @@ class IndexedShard:
             traits=traits,
             versioned=versioned,
             flagless_outcomes={name for summary in shard.files.values() for name in summary.flagless_outcomes},
-            fact_metrics=fact_metrics,
             flags_with_facts=flags_with_facts,
             damaged=[(update.files[name], error) for name, error in update.damaged.items()],
             unread_events=update.unread_events(),

@@ -53,13 +53,13 @@ def test_a_window_without_the_event_has_zero_but_a_rating_and_an_unknown_amount_
 
 
 @pytest.mark.nightly
-def test_a_metric_stays_absent_while_its_events_join_no_facts(exported):
+def test_a_metric_has_no_zero_once_any_of_its_events_joins_no_fact(exported):
     visit(exported.play, 1, "ada")
     assert facts_of(exported) == {"ada": {"bought": 0, "refunds": 0}}
     visit(exported.play, 4, "bob", "purchase", variation=None)
     assert facts_of(exported) == {"ada": {"refunds": 0}, "bob": {"refunds": 0}}
     visit(exported.play, 8, "cy", "purchase")
-    assert [metrics["bought"] for metrics in facts_of(exported).values()] == [0, 0, 1]
+    assert facts_of(exported) == {"ada": {"refunds": 0}, "bob": {"refunds": 0}, "cy": {"bought": 1, "refunds": 0}}
 
 
 @pytest.mark.nightly
