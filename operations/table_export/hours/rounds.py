@@ -147,6 +147,7 @@ class DailyExport:
             self._store_index()
         self._is_sweep_due = self._index.is_sweep_due()
         if plan.first_known_hour:  # a step cannot tell which of the earlier hours are due
+            self._round = None  # the backlog has dropped them, so that round would end without them
             return not was_ever_swept and not self._backlog.has_hours_since(self._backlog.step)
 
         self._round = self._round or _Round(self._backlog.step, state)

@@ -8,6 +8,7 @@ from contracts.durations import DAY, HOUR
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.positions import PositionSet
 from operations.table_export.destination.cache_file import CACHE_FOLDER
+from operations.table_export.hours import backlog
 from operations.table_export.index import shards
 from operations.table_export.index.file_summaries import FileReader
 from operations.table_export.index.lake_index import SWEEP_PAUSE_FACTOR
@@ -105,6 +106,25 @@ def test_a_distant_copy_waits_for_the_daily_sweep(exported):
     exported.round()
     assert orders(exported) == [("order 1", 1), ("order 2", 1)]
     assert (exported.sweep(), exported.anew().round(), exported.anew().run()[:1]) == (False, [], ["results/results"])
+
+
+def test_a_round_does_not_end_without_the_old_hours_that_one_step_could_not_judge(tmp_path, monkeypatch):
+    monkeypatch.setattr(backlog, "RECORDS_PER_QUERY", 1)
+    play = Play(tmp_path / "lake")
+    for number in range(24):
+        order(play, number / 2, number)
+        if number % 4 == 3:
+            play.work()
+    exported = Exported(play, tmp_path / "tables")
+    daily = exported.export.daily
+    exported.export.open()
+    daily.sweep()
+
+    assert not daily.update(lambda: lambda: False)
+    compact(play)
+    while not daily.update(lambda: lambda: False):
+        pass
+    assert len(orders(exported)) == 24
 
 
 def test_a_distant_correction_makes_a_sweep_due_at_once_but_not_within_its_pause(exported):
