@@ -35,7 +35,7 @@ class TablesExport(msgspec.Struct, frozen=True, tag="tables"):
     format: TableFormat
     seen_at: Instant
     complete_through: Instant | None = None
-    """`events_once` has all records that were published before this time; None if that is not known."""
+    """The daily tables are right for the records that were published before this time; None if that is not known."""
     every: Duration | None = None
     """The interval of its rounds; None if the export ran once."""
     has_stopped: bool = False
@@ -45,6 +45,13 @@ class TablesExport(msgspec.Struct, frozen=True, tag="tables"):
     """Why the last round has failed, wholly or for a flag, with the fix."""
     flags: Sequence[str] = ()
     """The only flags that the tables have; empty for all flags."""
+    events_through: Instant | None = None
+    """A running export has also written the records up to this time, but their distant copies wait for a sweep."""
+
+    @property
+    def current_through(self) -> Instant | None:
+        """The daily tables lack no record that was published before this time."""
+        return self.events_through or self.complete_through
 
     @property
     def command(self) -> str:

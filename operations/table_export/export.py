@@ -20,7 +20,7 @@ from operations.table_export.destination.folder import TableDestination
 from operations.table_export.destination.place import ExportDestination
 from operations.table_export.erasure import Erasure
 from operations.table_export.hours.rounds import DailyExport
-from operations.table_export.lake_state import LakeState, read_erasure
+from operations.table_export.lake_state import read_erasure
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from sinks.committing.cached_files import drop_unlisted
@@ -46,7 +46,7 @@ class ExportedTables(msgspec.Struct, frozen=True):
     rows: Mapping[str, int]
     """The number of rows in each table."""
     complete_through: datetime | None
-    """The tables have all records that were published before this time; null if no worker has reported."""
+    """The tables have all records that were published before this time; null if that is not known."""
     problems: Sequence[str]
     """What could not be updated, and why."""
 
@@ -88,25 +88,26 @@ class TableExport:
         self.record()  # before the first file, so that `evidence forget` lists even an export that is killed
         lane = ComparisonLane("any", partial(_compute_here, progress))
         while True:
-            state = LakeState.read(self.lake)
+            erasure = read_erasure(self.lake)
             self.daily.sweep(progress)
             while not self.update_events(progress):
                 pass
             while not self.update_comparisons(lane):
                 pass
-            if read_erasure(self.lake) == state.erasure:
+            if read_erasure(self.lake) == erasure:
                 break
 
         self.tidy()
         withdrawn = self.erasure.enforce(deadline=0)  # no later round will come
         problems = [*self.daily.problems.values(), *lane.problems.values(), *self.erasure.problems, *withdrawn]
-        self.record(complete_through=state.complete_through, problem=next(iter(problems), ""))
+        complete_through = self.daily.complete_through
+        self.record(complete_through=complete_through, problem=next(iter(problems), ""))
         tables = self.destination.tables
         return ExportedTables(
             directory=self.destination.place.as_given,
             format=self.destination.format,
             rows={name: sum(file.rows for file in table.files().values()) for name, table in tables.items()},
-            complete_through=to_datetime(state.complete_through) if state.complete_through else None,
+            complete_through=to_datetime(complete_through) if complete_through else None,
             problems=problems,
         )
 

@@ -32,8 +32,8 @@ def _samples(process: ExportProcess) -> Iterator[PrometheusSample]:
     delays = {name: process.delay_of(lane) / SECOND for name, lane in process.lanes.items()}
     yield "evidence_export_delay_seconds", ["events"], max(delays["events"], delays["sweep"], delays["deletions"])
     yield "evidence_export_delay_seconds", ["comparisons"], max(delays["quick"], delays["slow"])
-    if process.complete_through:
-        yield "evidence_export_complete_through_timestamp_seconds", [], process.complete_through / SECOND
+    if process.events_through:
+        yield "evidence_export_complete_through_timestamp_seconds", [], process.events_through / SECOND
     yield "evidence_export_problems", [], len(process.problems)
 
 

@@ -96,7 +96,7 @@ class ExportProcess:
         self._recorded_at: Instant | None = None
         self._recorded_problem = ""
         self._tidied_at: Instant | None = None
-        self.complete_through: Instant | None = None
+        self.events_through: Instant | None = None
         self.polled_at = self._began
         self.events_progressed_at: Instant | None = None
         """When the present round of events last made progress; None between rounds."""
@@ -228,7 +228,7 @@ class ExportProcess:
         finally:
             self.events_progressed_at = None
         if self._export.daily.reflected and is_over and not self._export.daily.problems:
-            self.complete_through = self._export.daily.reflected.complete_through
+            self.events_through = self._export.daily.reflected.complete_through
         self.lanes["sweep"].wake.set()
         return is_over
 
@@ -272,7 +272,8 @@ class ExportProcess:
         self._recorded_problem = self._first_problem
         self._export.record(
             every=self._every,
-            complete_through=self.complete_through,
+            complete_through=self._export.daily.complete_through,
+            events_through=self.events_through,
             has_stopped=has_stopped,
             delay=max(map(self.delay_of, self.lanes.values())),
             problem=self._recorded_problem,

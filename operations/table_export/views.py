@@ -10,7 +10,7 @@ from contracts.text.formatting import duration
 from operations.table_export.destination.folder import TableDestination
 from operations.table_export.destination.place import ExportDestination
 from operations.table_export.erasure import may_have_forgotten_id
-from operations.table_export.specs import TABLES
+from operations.table_export.specs import TABLES, TableSpec
 from sinks.exports import TablesExport, read_exports
 from sinks.sql_text import string_list
 from sinks.storage import is_bucket, open_storage
@@ -36,7 +36,7 @@ def create_table_view(connection: duckdb.DuckDBPyConnection, lake: str, name: st
     sources = string_list(f"{root}/{path}" for path in paths)
     options = f"union_by_name = true, hive_partitioning = {spec.is_daily}"
     connection.execute(f"CREATE TEMP VIEW {name} AS FROM read_parquet({sources}, {options})")
-    return _describe(export, name, now)
+    return _describe(export, spec, now)
 
 
 def _find_table(lake: str, name: str, now: Instant) -> tuple[TablesExport, list[str]]:
@@ -50,7 +50,7 @@ def _find_table(lake: str, name: str, now: Instant) -> tuple[TablesExport, list[
         raise EvidenceError(
             f"{name} is an exported table, and this lake has no export; run: evidence export tables --to DIR"
         )
-    exports.sort(key=lambda export: (not export.flags, export.complete_through or 0, export.seen_at), reverse=True)
+    exports.sort(key=lambda export: (not export.flags, export.current_through or 0, export.seen_at), reverse=True)
 
     for export in exports:
         destination = TableDestination(ExportDestination(export.place, lake), export.format, lambda: now, str)
@@ -64,10 +64,17 @@ def _find_table(lake: str, name: str, now: Instant) -> tuple[TablesExport, list[
     raise EvidenceError(f"the export in {best.place} has no table {name} on this machine; run: {best.command}")
 
 
-def _describe(export: TablesExport, name: str, now: Instant) -> str:
+def _describe(export: TablesExport, spec: TableSpec, now: Instant) -> str:
+    def ago(time: Instant) -> str:
+        return f"{duration(max(now - time, 0))} ago"
+
     flags = f", which has only {', '.join(export.flags)}" if export.flags else ""
-    if export.complete_through:
-        age = f"complete until {duration(max(now - export.complete_through, 0))} ago"
+    if not spec.is_daily:  # a comparison may be slow, or fail
+        age = f"last run {ago(export.seen_at)}; results has each experiment's complete_through"
+    elif not export.complete_through:
+        age = f"last run {ago(export.seen_at)}, and not known to be complete"
     else:
-        age = f"last updated {duration(max(now - export.seen_at, 0))} ago, and not known to be complete"
-    return f"{name} is from the export in {export.place}{flags}; {age}"
+        age = f"complete until {ago(export.complete_through)}"
+        if export.events_through and export.events_through > export.complete_through:
+            age += f", with further records until {ago(export.events_through)}"
+    return f"{spec.name} is from the export in {export.place}{flags}; {age}"

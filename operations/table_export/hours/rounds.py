@@ -14,7 +14,7 @@ from operations.table_export.hours.hour_plan import Damage, HourPlan
 from operations.table_export.hours.hour_writer import HourWriter, hour_of, key_of
 from operations.table_export.hours.tables import HOURLY_TABLES, HourlyTable
 from operations.table_export.index.lake_index import IndexState, LakeIndex, StartTimer
-from operations.table_export.lake_state import LakeState, read_erasure
+from operations.table_export.lake_state import LakeState
 from sinks.committing.lineage import read_lake_id
 from sinks.snapshot import take_snapshot
 from sinks.storage import open_storage
@@ -38,7 +38,7 @@ class SweepTask:
         began_s, began_cpu_s = time.monotonic(), time.process_time()
         index = LakeIndex(self.lake, lambda: self.now + round((time.monotonic() - began_s) * SECOND))
         index.adopt(self.state)
-        index.sweep(read_erasure(open_storage(self.lake)), lambda _step, _share: report_progress())
+        index.sweep(lambda _step, _share: report_progress())
         index.state.sweep_cost = round((time.process_time() - began_cpu_s) * SECOND)
         return index.state
 
@@ -46,6 +46,7 @@ class SweepTask:
 class _Round(NamedTuple):
     first_step: int
     state: LakeState
+    swept_through: Instant | None
 
 
 class DailyExport:
@@ -79,6 +80,8 @@ class DailyExport:
         """Why some rows could not be updated, by the file of the lake."""
         self.reflected: LakeState | None = None
         """The state of the lake at the start of the last complete round. No file is older."""
+        self.complete_through: Instant | None = None
+        """The tables have each record from before this time, and have it once. Only a sweep can tell the latter."""
 
     @property
     def erasure(self) -> str | None:
@@ -101,7 +104,7 @@ class DailyExport:
     def sweep(self, progress: Progress = no_progress) -> None:
         """Sweep in this thread."""
         self._prepare_index()
-        self._index.sweep(read_erasure(self._storage), progress)
+        self._index.sweep(progress)
         self._store_index()
 
     def sweep_with(self, run: Callable[[SweepTask], IndexState]) -> bool:
@@ -134,7 +137,7 @@ class DailyExport:
         snapshot = take_snapshot(self._storage)
         self._destination.claim(read_lake_id(self._storage))  # a lake that has just vanished must not seem empty
 
-        shards = self._index.update(snapshot, state.erasure, start_timer, progress)
+        shards = self._index.update(snapshot, state, start_timer, progress)
         was_ever_swept = self._index.state.swept_at is not None
         plan = HourPlan(snapshot, shards, state.erasure, was_ever_swept=was_ever_swept)
         self.problems = {damage.name: self._describe(damage, state.erasure) for damage in plan.damage}
@@ -150,9 +153,11 @@ class DailyExport:
             self._round = None  # the backlog has dropped them, so that round would end without them
             return not was_ever_swept and not self._backlog.has_hours_since(self._backlog.step)
 
-        self._round = self._round or _Round(self._backlog.step, state)
+        self._round = self._round or _Round(self._backlog.step, state, self._index.state.swept_through)
         if self._backlog.has_hours_since(self._round.first_step):
             return False
+        if not self.problems:
+            self.complete_through = min(self._round.swept_through or 0, self._round.state.complete_through or 0) or None
         self.reflected, self._round = self._round.state, None
         return True
 

@@ -32,6 +32,7 @@ from operations.table_export.index.links import Links
 from operations.table_export.index.recent_subjects import RecentSubjects
 from operations.table_export.index.record_hashes import HOURS_PER_DAY, Hasher
 from operations.table_export.index.shards import NEAR_DAYS, Shard, ShardUpdate, sum_days
+from operations.table_export.lake_state import LakeState
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.formats.arrays import Integers
 from sinks.formats.parquet import writer_partition
@@ -64,6 +65,8 @@ class IndexState(msgspec.Struct):
     swept_at: Instant | None = None
     """When the last sweep ended. Before the first sweep, rounds read only the recent days."""
     sweep_cost: Duration = 0
+    swept_through: Instant | None = None
+    """The records that were published before this time are compared with all days."""
 
 
 @dataclass(frozen=True)
@@ -164,9 +167,10 @@ class LakeIndex:
         self._indexed = {}
 
     def update(
-        self, snapshot: LakeSnapshot, erasure: str, start_timer: StartTimer, progress: Progress
+        self, snapshot: LakeSnapshot, lake: LakeState, start_timer: StartTimer, progress: Progress
     ) -> list[IndexedShard]:
         """Follow the recent days of a snapshot, and then earlier days while there is time. Raises FilesReplaced."""
+        erasure = lake.erasure
         reader = FileReader(self._storage, snapshot, self._hasher)
         updates = self._prepare(reader, progress)
         behind = []
@@ -187,11 +191,12 @@ class LakeIndex:
             self._indexed[number] = inputs, IndexedShard.of(updates[number])
 
         shards = [self._indexed[number][1] for number in updates]
-        if self.state.swept_at is None and all(shard.is_swept for shard in shards):  # a young lake needs no sweep
-            self.state.swept_at = self._clock()
+        if all(shard.is_swept for shard in shards):  # a young or idle lake needs no sweep
+            self.state.swept_at = self.state.swept_at or self._clock()
+            self.state.swept_through = lake.complete_through
         return shards
 
-    def sweep(self, erasure: str, progress: Progress) -> None:
+    def sweep(self, progress: Progress) -> None:
         """Bring all days up to date. Each shard gets a new snapshot, because a sweep may take hours."""
 
         def prepare() -> dict[int, ShardUpdate]:
@@ -200,15 +205,17 @@ class LakeIndex:
         def sweep_shard(number: int) -> None:
             try:
                 if update := prepare().get(number):
-                    update.run(0, erasure, sweeps=True)
+                    update.run(0, lake.erasure, sweeps=True)
             except DamagedFile as error:
                 self.distrust(error)
                 raise
 
+        lake = LakeState.read(self._storage)
         swept_before = self._swept_days()
         self._indexed = {}
         for number in retry_on_compaction(prepare):
             retry_on_compaction(partial(sweep_shard, number))
+        self.state.swept_through = lake.complete_through
         if self.state.swept_at is None or self._swept_days() != swept_before:
             self.state.swept_at = self._clock()
 

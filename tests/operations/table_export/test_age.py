@@ -17,8 +17,10 @@ from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.generations import GenerationChange, NextGeneration
 from sinks.replay_ledger import ReplayLedger
 from sinks.storage.temporary import process_directory
+from sinks.worker_reports import write_report
 from tests.support.exported_tables import Exported, forget, new_id
 from tests.support.pipeline.lab import TOPICS, new_partition
+from tests.support.pipeline.reports import worker_report
 from tests.support.readout.releases import Play, at
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
@@ -106,6 +108,62 @@ def test_a_distant_copy_waits_for_the_daily_sweep(exported):
     exported.round()
     assert orders(exported) == [("order 1", 1), ("order 2", 1)]
     assert (exported.sweep(), exported.anew().round(), exported.anew().run()[:1]) == (False, [], ["results/results"])
+
+
+def report(exported):
+    """Let a worker say that the lake is complete, and return until when."""
+    write_report(exported.play.storage, worker_report(exported.clock.now(), delay=0))
+    return exported.clock.now()
+
+
+def test_the_tables_are_not_complete_through_a_copy_that_waits_for_a_sweep(exported):
+    daily = exported.export.daily
+    before = report(exported)
+    exported.round()
+    assert daily.complete_through == before
+
+    order(exported.play, 11.5, 1)
+    exported.play.work()
+    exported.clock.ahead += DAY
+    after = report(exported)
+    exported.round()
+    assert (len(orders(exported)), daily.complete_through, daily.reflected.complete_through) == (3, before, after)
+
+    assert exported.sweep()
+    order(exported.play, 11.6, 2, cost=1)
+    exported.play.work()
+    report(exported)
+    assert daily.complete_through == before
+    exported.round()
+    assert (len(orders(exported)), daily.complete_through) == (2, after)
+
+
+def test_a_young_lake_is_complete_after_each_round(tmp_path):
+    exported = Exported(lake_of(tmp_path / "lake", 2), tmp_path / "tables")
+    for number in (3, 4):
+        order(exported.play, exported.play.now + 0.1, number)
+        exported.play.work()
+        now = report(exported)
+        exported.round()
+        assert exported.export.daily.complete_through == now
+
+
+@pytest.mark.parametrize("has_cache", [True, False])
+def test_records_from_a_pause_of_the_export_are_written_before_it_claims_their_time(exported, has_cache):
+    for day in range(12, 20):
+        order(exported.play, day + 0.5, day)
+    exported.play.work()
+    now = report(exported)
+    if not has_cache:
+        shutil.rmtree(exported.folder / CACHE_FOLDER)
+
+    daily = exported.export.daily
+    exported.export.open()
+    while not daily.reflected:
+        assert daily.complete_through is None
+        daily.update(lambda: lambda: False)
+        exported.sweep()
+    assert (len(orders(exported)), daily.reflected.complete_through) == (10, now)
 
 
 def test_a_round_does_not_end_without_the_old_hours_that_one_step_could_not_judge(tmp_path, monkeypatch):

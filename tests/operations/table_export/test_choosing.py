@@ -5,13 +5,16 @@ import shlex
 import shutil
 
 import pytest
+from msgspec.structs import replace
 
+from contracts.durations import HOUR
 from contracts.flags import load_contract
 from evidence_pipeline import open_lake
 from operations.forget.external_data import copies_outside
 from operations.forget.request import ErasureRequest
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
+from sinks.exports import TablesExport, record_export
 from sinks.storage import LocalStorage, open_storage
 from tests.support.commands import run_here
 from tests.support.exported_tables import Exported, connect_to_tables, new_id
@@ -115,6 +118,18 @@ def test_a_query_refuses_the_tables_until_they_reflect_a_forget(lake, tmp_path):
 
     evidence(lake, *export)
     assert evidence(lake, *units).stdout.split()[1:] == ['"ada"']
+
+
+def test_a_query_reads_the_export_with_the_newest_records_and_claims_no_more_than_it_knows(lake, tmp_path):
+    now = Clock().now()
+    for name, swept_hours, written_hours in (("once", 5, 5), ("running", 9, 3)):
+        evidence(lake, "export", "tables", "--to", tmp_path / name)
+        export = TablesExport(str(tmp_path / name), "parquet", now, now - swept_hours * HOUR)
+        record_export(open_storage(str(lake)), replace(export, events_through=now - written_hours * HOUR))
+
+    requests, units = evidence(lake, *QUERY).stderr.splitlines()
+    assert requests.endswith("running; complete until 9 hours ago, with further records until 3 hours ago")
+    assert units.endswith("results has each experiment's complete_through")
 
 
 def test_a_query_of_a_deleted_export_names_the_command_that_wrote_it(lake, tmp_path):
