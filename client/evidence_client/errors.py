@@ -27,3 +27,8 @@ def claim(error: BaseException, request: int) -> bool:
     is_new = all(getattr(link, _MARK, None) != request for link in (error, error.__cause__))
     vars(error)[_MARK] = request
     return is_new
+
+
+def release(error: BaseException) -> None:
+    """Remove the mark from an error that leaves its run. A service may send `vars(error)` to its user."""
+    vars(error).pop(_MARK, None)

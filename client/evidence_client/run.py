@@ -240,6 +240,7 @@ class Run:
 
         if isinstance(error, Exception):
             call.add_error(error, self.promised)
+            errors.release(error)
         call.raised = None if errors.finish_reason(error) else kind
         call.is_measured |= _would_measure(trace)
         for reader in call.readers:

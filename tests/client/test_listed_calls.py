@@ -230,3 +230,9 @@ def test_an_interaction_of_gemini_has_its_ending_and_bill(response, failed, trun
     assert (exposure["modelRoute"], exposure.get("failed")) == ("gemini-2.5-flash-lite", failed)
     assert (outcome.get("truncated"), outcome["outputTokens"]) == (truncated, 600)
     assert outcome.get("estimatedCost") == pytest.approx(cost)
+
+
+def test_an_error_leaves_its_run_unchanged():
+    with pytest.raises(RateLimitError) as raised, Evidence(MemoryPublisher()).run(ASSIGNMENT):
+        rate_limited()
+    assert vars(raised.value) == {}
