@@ -253,7 +253,7 @@ def process_of(exported, monkeypatch, compute=lambda _children, task: task()):
 def test_a_deletion_does_not_wait_for_the_next_round(play, tmp_path, monkeypatch):
     exported = Exported(play, tmp_path / "out")
     with process_of(exported, monkeypatch):
-        until(lambda: len(exported.files_with("ada_77")) == 5)
+        until(lambda: len(exported.files_with("ada_77")) == 6)
         forget(play, "ada_77")
         until(lambda: not exported.files_with("ada_77"))
     assert exported.ask("SELECT count(*) FROM units") == [(2,)]
