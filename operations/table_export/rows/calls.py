@@ -103,7 +103,7 @@ class Calls:
         """These calls, without the outcomes that have no attempt."""
         is_paired = self.attempt >= 0
         if is_paired.all():
-            return self
+            return replace(self)  # caching `self` would keep all arrays until the next garbage collection
         reports = self.reports.filter(is_paired)
         return replace(self, reports=reports, outcomes=self.outcomes.at(is_paired), attempt=self.attempt[is_paired])
 
