@@ -155,24 +155,29 @@ def requests_of_kernel(play):
             "ending": pa.array([Ending(ending).name.lower() for ending in found.ending], pa.string()),
             "attempts": found.attempts,
             "latency_ms": pa.array(found.latency, from_pandas=True),
-            "cost": pa.array(found.cost, mask=np.isnan(found.cost) | _lacks_a_cost(calls)),
+            "cost": pa.array(found.cost, mask=np.isnan(found.cost) | _lacks_a_cost(calls, events["listed_calls"])),
         }
     )
     return duckdb.sql(REQUEST_ROWS).fetchall()
 
 
-def _lacks_a_cost(calls):
-    """Return which requests have fewer costs than attempts that need one, if each call outcome has a cost."""
+def _lacks_a_cost(calls, lists):
+    """Return which requests have fewer costs than attempts that need one, if each call outcome has a cost.
+
+    The cost of listed calls never stands for another attempt.
+    """
     _, attempts = calls.attempts()
-    outcomes = CallOutcomes.select(calls, calls._find_outcomes(0))  # noqa: SLF001
+    rows = calls._find_outcomes(0)  # noqa: SLF001
+    outcomes = CallOutcomes.select(calls, rows)
     attempt = outcomes.find_attempts(attempts)
+    has_list = np.asarray(lists.is_valid())[rows][attempt >= 0]
     outcomes, attempt = outcomes.at(attempt >= 0), attempt[attempt >= 0]
     requests, request = Requests.of_paired(attempts, outcomes, attempt)
 
-    balance = np.bincount(request[attempt], minlength=len(requests.start))
+    balance = np.bincount(request[attempt[~has_list]], minlength=len(requests.start))
     began = attempts.time[attempt]
     ends = (began + durations(outcomes.latency)) * (began == requests.first_start[request[attempt]])
     for row in np.flatnonzero(~CallMark.FAILED.is_in(attempts.marks)):
         is_spanned = row not in attempt and (ends[request[attempt] == request[row]] > attempts.time[row]).any()
-        balance[request[row]] -= not is_spanned
+        balance[request[row]] -= not is_spanned and row not in attempt[has_list]
     return balance < 0
