@@ -202,7 +202,7 @@ def _describe_relay(status: PipelineStatus) -> str:
 def _describe_exports(status: PipelineStatus) -> str:
     lines = []
     for export in status.exports[:_MAX_EXPORTS]:
-        through = export.complete_through
+        through = export.current_through
         age = "age unknown" if through is None else f"events up to {duration(status.now - through)} ago"
         activity = "" if export.is_running(status.now) else ", no export runs"
         lines.append(f"{safe_text(export.place)}: {age}{activity}")

@@ -34,7 +34,9 @@ class ExportOverview(Struct, frozen=True, kw_only=True):
     place: str
     format: str
     complete_through: datetime | None
-    """`events_once` has all records that were published before this time; null if that is not known."""
+    """`events_once` has each record that was published before this time, and has it once; null if that is not known."""
+    events_through: datetime | None
+    """It lacks no record from before this time, but a distant copy may wait for a sweep."""
     is_running: bool
     problem: str | None
     """Set if the export should be running, but is silent, fails or is behind."""

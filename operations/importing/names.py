@@ -37,13 +37,14 @@ IDENTIFIER: Final = re.compile(r"|(\w+_)?(uu)?id|index(_level_\d+)?|unnamed_\d+|
 COUNT_OF_UNITS: Final = re.compile(r"n|count|((n|num|total|unique)_)?(impression|user|visitor|session|unit|sample)s")
 
 CALL_COLUMNS: Final = {
-    "estimatedCost": "((total|estimated|response|call|request|llm)_)?(cost|spend)(_(in_)?(usd|eur))?",
+    "estimatedCost": "((total_|estimated_)?cost|(response|call|request|llm)_(cost|spend))(_(in_)?(usd|eur))?",
     "latencyMs": "((total|response|call|request|llm)_)?(latency|response_time)_(in_)?ms",
     "inputTokens": "(input|prompt)_tokens|tokens_in",
     "cachedInputTokens": "cached(_input|_prompt)?_tokens",
     "outputTokens": "(output|completion)_tokens|tokens_out",
 }
-"""Patterns for the columns that hold a field of a call outcome. A name with another unit, such as cents, is none."""
+"""Patterns for the columns that hold a field of a call outcome. A name with another unit, such as cents, is none.
+Nor is a plain `spend`, which may be a customer's."""
 
 NO_FAILURE: Final = "0|false|f|no|n|none|na|n/a|nil|ok|success|successful|succeeded|completed?|2[0-9][0-9]"
 FAILURE: Final = "fail|failed|failure|error|errored|time_?out|timed_out|rate_limited|[45][0-9][0-9]"

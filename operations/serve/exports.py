@@ -22,6 +22,7 @@ def _describe(export: TablesExport, now: Instant) -> ExportOverview:
         place=export.place,
         format=export.format,
         complete_through=None if export.complete_through is None else to_datetime(export.complete_through),
+        events_through=None if export.current_through is None else to_datetime(export.current_through),
         is_running=export.is_running(now),
         problem=risk.text if risk else None,
         fix=risk.fix if risk else None,

@@ -395,6 +395,7 @@ def test_an_unconfirmed_clock_is_shown_and_is_a_risk_only_if_this_machine_contra
     [
         ({}, "", None),
         ({"delay": 15 * MINUTE}, "", None),
+        ({"complete_through": NOON - 20 * HOUR, "events_through": NOON - MINUTE}, "", None),
         ({"delay": 20 * MINUTE}, "", "is 20 minutes behind."),
         ({"problem": "the disk is full; free some space"}, "", "fails: the disk is full."),
         ({"seen_at": NOON - 9 * MINUTE}, ", no export runs", "has been silent for 10 minutes."),

@@ -28,6 +28,7 @@ from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_micros
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.call_outcomes import OutcomePreference, hash_call_ids, outcome_preferences
 from unit_metrics.kernel.calls import (
+    CACHE,
     IS_REQUEST_ID,
     NO_KEY,
     CallMark,
@@ -68,7 +69,6 @@ NUMBERS: Final = {
 NO_FLAG: Final = ""
 """The version and the variation in the traits of outcomes without a flag."""
 
-_CACHE: Final = "cache"
 """What the clients report as the model of a cache hit."""
 
 _REPORTS_OF_FIELD: Final = (
@@ -192,7 +192,7 @@ def _names_for(model: str, routes: Iterable[Route]) -> list[str]:
 
 def _first_real_model(route: Route) -> str | None:
     """Return the model of a call that names none. If `models` lists the route's own name, that is no router's."""
-    models = [name for name in route.models if name != _CACHE]
+    models = [name for name in route.models if name != CACHE]
     return models[0] if models and route.model_route not in models else route.model_route
 
 

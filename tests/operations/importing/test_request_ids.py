@@ -2,6 +2,7 @@
 
 import pytest
 
+from operations.importing import names
 from tests.support.pipeline.lab import exposure, outcome, unit_event
 
 pytestmark = pytest.mark.slow
@@ -23,6 +24,11 @@ def test_without_that_column_each_row_is_a_request_and_its_cost_has_the_standard
         FROM events_once AS attempt JOIN events_once AS outcome USING (user_request_id)
         WHERE attempt.kind = 'exposure' AND outcome."values"['estimatedCost'] IS NOT NULL"""
     assert user.query(costs) == [(number, number) for number in range(4)]
+
+
+@pytest.mark.parametrize(("title", "field"), [("total_spend", None), ("spend", None), ("llm_spend", "estimatedCost")])
+def test_a_customers_spending_is_no_cost_of_a_call(title, field):
+    assert names.call_columns([title]) == ({field: title} if field else {})
 
 
 def test_events_keep_their_request(user):

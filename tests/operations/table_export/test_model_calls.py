@@ -1,6 +1,7 @@
 """`model_calls` has each call and each known cost once, whatever the number of flags."""
 # ruff: noqa: S311 - made-up events
 
+import gc
 import json
 import math
 import os
@@ -16,6 +17,7 @@ from contracts.wire.markers import VERSION_MARKER
 from operations.table_export.hours import backlog
 from operations.table_export.index.links import MAX_REQUEST_HOURS
 from operations.table_export.rows import call_reader
+from operations.table_export.rows.calls import Calls
 from operations.table_export.rows.listed_calls import read_listed
 from operations.table_export.rows.request_rules import RequestRules
 from sinks.committing.contract_store import ContractStore
@@ -71,6 +73,18 @@ def service(tmp_path):
 
 def listed(*calls):
     return {"evidence.calls": [*calls]}
+
+
+def test_the_calls_of_an_hour_are_freed_without_a_garbage_collection(service):
+    service.attempt(1, "r")
+    service.bill(1 + SECOND, "r", 10)
+    gc.collect()
+    gc.disable()
+    try:
+        assert service.ask("SELECT cost FROM model_calls") == [(10,)]
+        assert not any(type(kept) is Calls for kept in gc.get_objects())
+    finally:
+        gc.enable()
 
 
 def test_a_listed_call_has_its_own_model_cost_and_cause_once_for_two_flags(service):
