@@ -5,6 +5,7 @@ rules have raised them. For example, a rate limit that fails requests in two of 
 three hours, and is one incident.
 
 The grouping follows from the signals' times alone. So it needs no state, and it applies to the signals of any release.
+A signal also stores its incident's ID, in case a slower rule later finds earlier harm.
 """
 
 import hashlib

@@ -1,6 +1,10 @@
 """Turns a flag file with a release plan, and the steps taken so far, into an ordinary flag file with `states`.
 
 Workers publish the result to the lake, so the join, the rules, the views and the readout need not know about plans.
+
+A restart begins a new *attempt*, whose stages are the `states`. After a rollback for failures, a step with `resumes`
+continues the attempt instead, and the pause becomes the state `offline`. `readout.decide.release.resumption` decides
+who may resume.
 """
 
 from collections.abc import Mapping, Sequence

@@ -5,6 +5,10 @@
   is dropped.
 - A merge, an archive, retention or a compaction fails: see `pipeline.schedule.maintenance`.
 - Anything else ends the worker.
+
+Whatever decides a close is in the manifest, so that a restart changes nothing: the watermark, the time of the last
+close, and since when the topics are idle. A live worker closes one partition at a time, in steps of `CLOSE_STEP_ROWS`
+events. Rules read only checkpoints, so a close delays them by one step at most.
 """
 
 import asyncio

@@ -1,6 +1,9 @@
 """The control loop of releases: visits each flag, reads its situation, and does what `decision` says.
 
 It runs beside the loop of rollbacks, in a thread and with connections of its own.
+
+Commands only record approvals in the flag's log of steps, and this loop applies them. Each record is a file that can be
+created only once, so two responders cannot both take a step.
 """
 
 import math

@@ -5,6 +5,9 @@ Three things make such a pattern by chance, and the test allows for each:
 - One unit fails again and again. So only one request of each unit is tested, which is chosen at random.
 - A region happens to be busy during an outage of all regions. So a request is compared with its neighbours in time.
 - Among many traits and values, one looks special. So the level is divided by their number (Bonferroni).
+
+Results of the harm are no findings either: fields that only harmed requests have, such as an error code, and the route
+of a fallback.
 """
 
 import math

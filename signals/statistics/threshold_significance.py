@@ -2,7 +2,8 @@
 
 Each window is tested together with shorter and longer spans that end with it, as in a scan statistic. A window of 15
 minutes has spans of 5, 15, 60 and 240 minutes. The shortest span finds sudden harm in half the time. The longer spans
-find harm at night, when there are few units, and rates that drift slowly.
+find harm at night, when there are few units, and rates that drift slowly. They reach six hours, or three days for a
+metric with `missing`.
 """
 
 from dataclasses import dataclass

@@ -11,7 +11,7 @@ day up to `TARGET_BYTES`. It is committed like a checkpoint in which nothing was
 4. *prune*: as for a checkpoint.
 
 So a query may fail while files are replaced under it, but never returns a wrong answer. `evidence query` runs it again;
-with other tools, do so yourself.
+with other tools, do so yourself. After a crash, queries fail until the partition's next owner has finished the swap.
 """
 
 import glob

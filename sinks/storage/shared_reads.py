@@ -5,7 +5,8 @@ directories. Within `sharing_reads`, a bucket lists each directory once, and dow
 is new to the process and its children. So the requests grow neither with the readers nor with the files of past
 releases.
 
-Use it only for work that reads: a write does not change the shared listings.
+Use it only for work that reads: a write does not change the shared listings. The conductor and the rollbacks do not
+use it.
 """
 
 import time
