@@ -1,7 +1,8 @@
 """Checks that flags split their common units independently, so that one flag's effect is not credited to another.
 
 Two flags that both target `plan=pro`, or that were ramped up on the same day, look dependent over all units. So units
-are compared only within strata: groups that are alike in all that predicts either flag's variation.
+are compared only within strata: groups that are alike in the attributes, the segments and the time of entry that
+predict either flag's variation.
 """
 
 import math

@@ -1,6 +1,8 @@
 """Recognises from traffic alone that a variation was rolled back, and that it was restarted. Pure.
 
 A signal must end between the two: otherwise harm after the restart raises no signal, and nothing rolls back again.
+
+A pause is a rollback if the variation gets no units where 14 or more were expected, or 20 if the whole flag stops.
 """
 
 from typing import Final

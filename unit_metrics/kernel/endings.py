@@ -8,7 +8,9 @@ race decides nothing:
     answered 0-3 s, cancelled 1-3 s     answered: the hedge has lost
     cancelled 0-30 s, answered 1-3 s    cancelled: it has met a deadline, long after the other call
 
-An attempt whose end is unknown overlaps no later attempt.
+An attempt whose end is unknown overlaps no later attempt. An outcome that is paired by time gives that end only if the
+last attempt has a latency too, and a `timestamp` with fractions of a second. The outcome must also be dated within a
+second of that end, or exactly at the attempt's start.
 """
 
 from typing import Final

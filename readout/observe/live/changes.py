@@ -3,6 +3,13 @@
 A total over a change misleads. A minute of total outage is 2% of an hour. And if the candidate's share grows while the
 provider gets slower, the faster candidate looks slower (Simpson's paradox). Changes are found in the requests, because
 a flag service may change the split without telling the pipeline. No verdict and no rollback depends on them.
+
+These count as a change:
+
+- A new state or step of the release, or a significant change in the variations' shares of the units.
+- After that, a variation's unusable, fallback, slow or expensive requests become at least twice or half as likely,
+  significantly. Slow and expensive mean over twice the median. If several have changed, the most widespread sets the
+  time.
 """
 
 from collections.abc import Iterator
