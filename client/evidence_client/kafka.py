@@ -81,6 +81,7 @@ POLL_S: Final = 0.01  # how long the sender sleeps before it checks for new even
 IDLE_S: Final = 0.05  # the same if no acknowledgement is expected
 BATCH: Final = 100  # events produced between two polls: 0.3 ms in which other threads may have to wait
 REFUSED_LOGIN_S: Final = 120.0  # how long events wait while logins are refused; a cluster may only throttle them
+LOGIN_GAP_S: Final = 60.0  # refusals that are further apart are unrelated; librdkafka tries every ten seconds
 PURGE_S: Final = 0.5  # the timeout for the delivery reports of purged events, which usually take 10 ms
 
 REASONS: Final[Mapping[int, DropReason]] = {
@@ -301,7 +302,7 @@ class SenderLoop:
         self._in_flight = 0  # the number of produced events that have no delivery report yet
         self._purged: list[Message] = []  # events that the producer has given back unsent
         self._has_answers = False  # whether a broker has accepted or refused any event of this producer
-        self._login_refused_at: float | None = None  # the first refusal since the last acknowledgement
+        self._refused_logins: tuple[float, float] | None = None  # the first and the last time of a series
         self._refusal: KafkaError | None = None  # set when logins have been refused for too long
 
     def run(self) -> None:
@@ -404,7 +405,7 @@ class SenderLoop:
 
         self._has_answers = True
         if error is None:
-            self._login_refused_at = None
+            self._refused_logins = None
             self._ledger.acknowledge(size)
         else:
             reason = REASONS.get(error.code(), "delivery_failed")
@@ -412,8 +413,11 @@ class SenderLoop:
 
     def _on_error(self, error: KafkaError) -> None:
         if error.code() == LOGIN_REFUSED:
-            self._login_refused_at = self._login_refused_at or time.monotonic()
-            if time.monotonic() - self._login_refused_at >= REFUSED_LOGIN_S:
+            now = time.monotonic()
+            first, last = self._refused_logins or (now, now)
+            first = first if now - last < LOGIN_GAP_S else now
+            self._refused_logins = first, now
+            if now - first >= REFUSED_LOGIN_S:
                 self._refusal = error
         if callback := self._configuration.get("error_cb"):
             callback(error)

@@ -7,8 +7,9 @@ import textwrap
 import threading
 import time
 import uuid
-from collections import Counter
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Iterable
+from types import SimpleNamespace
 from typing import Any, Final, NoReturn, Self
 
 import pytest
@@ -17,7 +18,7 @@ from confluent_kafka import Message as Record
 
 from contracts.wire.partitioners import murmur2_partition
 from evidence_client import Counts, Evidence, KafkaPublisher, Loss, Message
-from evidence_client.kafka import DEFAULTS
+from evidence_client.kafka import DEFAULTS, LOGIN_REFUSED
 from pipeline.runtime.settings import Settings
 from tests.support.client.assignments import RAN, assigned
 from tests.support.client.topics import PARTITIONS, Topics
@@ -279,6 +280,37 @@ def test_events_are_dropped_if_logins_stay_refused(
     publisher.flush(1)
     assert publisher.counts().dropped == dropped
     publisher.close(0)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "dropped"), [([0, 150], {"unsent": 1}), (range(0, 151, 10), {"delivery_failed": 1})]
+)
+def test_refused_logins_around_an_outage_cost_no_event(
+    monkeypatch: pytest.MonkeyPatch, seconds: Iterable[int], dropped: dict[str, int]
+) -> None:
+    refusals = deque(seconds)
+    clock = SimpleNamespace(sleep=time.sleep, monotonic=time.monotonic)
+
+    class Refused(Producer):  # type: ignore[misc]  # which is untyped
+        def __init__(self, configuration: dict[str, Any], **options: object) -> None:
+            super().__init__(configuration, **options)
+            self.on_error = configuration["error_cb"]
+
+        def poll(self, timeout: float) -> None:
+            if refusals:
+                clock.monotonic = lambda: time.monotonic() + 1_000 + refusals[0]
+                self.on_error(KafkaError(LOGIN_REFUSED))
+                clock.monotonic = time.monotonic
+                refusals.popleft()
+            super().poll(timeout)
+
+    publisher = KafkaPublisher({"bootstrap.servers": NO_BROKER})
+    monkeypatch.setattr("evidence_client.kafka.Producer", Refused)
+    monkeypatch.setattr("evidence_client.kafka.time", clock)
+    publisher.publish(message(1))
+    until(lambda: not refusals)
+    publisher.close(0)
+    assert publisher.counts().dropped == dropped
 
 
 def test_events_wait_for_a_new_producer_if_produce_meets_the_fatal_error(monkeypatch: pytest.MonkeyPatch) -> None:
