@@ -96,10 +96,11 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     ids = {*(units or ()), *file_ids} - {""}
     attributes = {*map(_parse_attribute, attribute or ())}
     repeats = dict[str, TombstoneCutoff]()
+    uses_kafka = not any(manifest.is_local for manifest in newest_manifests(open_storage(settings.lake)))
     if restored or damaged_lake:
         if ids or attributes or not restored:
             raise SettingsError("--restored takes no IDs, and --damaged-lake requires it; see: evidence forget --help")
-        ids, repeats = _find_returned_ids(settings, damaged_lake)
+        ids, repeats = _find_returned_ids(settings, damaged_lake, uses_kafka=uses_kafka)
     elif not (ids or attributes):
         raise SettingsError("nothing to forget: name a unit, --from or --attribute; see: evidence forget --help")
 
@@ -115,7 +116,8 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     )
     writes = not dry_run and bool(ids or attributes or repeats)
     with delayed_progress() as erasure.progress:
-        erased = erasure.run(partial(await_workers, settings, erasure.progress)) if writes else erasure.preview()
+        wait = partial(await_workers, settings, erasure.progress) if uses_kafka else lambda: ""
+        erased = erasure.run(wait) if writes else erasure.preview()
     if rows := [
         line for line in erased.not_found if line in file_ids and column is None and re.search("[,;\t|]", line)
     ]:
@@ -124,7 +126,7 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
         )
 
     topics = dict[str, TopicDescription]()
-    if not (dry_run or erased.incomplete_reason):
+    if uses_kafka and not (dry_run or erased.incomplete_reason):
         erased.notes += _copy_tombstones(settings)
         with suppress(KafkaError):
             topics = describe_topics(settings)
@@ -148,12 +150,14 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
         raise typer.Exit(ExitCode.PARTLY)
 
 
-def _find_returned_ids(settings: Settings, damaged_lake: str | None) -> tuple[set[str], dict[str, TombstoneCutoff]]:
+def _find_returned_ids(
+    settings: Settings, damaged_lake: str | None, *, uses_kafka: bool
+) -> tuple[set[str], dict[str, TombstoneCutoff]]:
     """Return the forgotten IDs that a restore has brought back, and the tombstones that it has lost."""
     storage = open_storage(settings.lake)
     copies = [restoring.read_tombstones(damaged_lake)] if damaged_lake else []
     with delayed_progress() as progress:
-        if not any(manifest.is_local for manifest in newest_manifests(storage)):
+        if uses_kafka:
             if reason := await_workers(settings, progress):  # an ID may come back with any unread record
                 raise LakeError(reason)
             try:

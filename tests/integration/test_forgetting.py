@@ -9,7 +9,9 @@ import pytest
 
 from operations.forget.restoring import read_copies
 from sinks.storage import open_storage
+from tests.support.commands import environment, run
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
+from tests.support.importing_user import User, tickets
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.lake.searching import files_with
 
@@ -60,3 +62,12 @@ def test_kafka_alone_tells_a_restored_lake_who_was_forgotten(
     assert files_with(open_storage(str(lake)), "leaves") == []
     assert files_with(open_storage(str(lake)), "stays")
     assert deployment.evidence("verify").returncode == 0
+
+
+def test_a_lake_of_local_imports_forgets_without_kafka(tmp_path: Path) -> None:
+    user = User(tmp_path)  # whose brokers' address has no server
+    user.imports("x.csv", *tickets(10, ticket=lambda n, _: f"ticket{n}"))
+    command = run(environment(user.settings), "forget", "ticket3", "--json")
+    assert command.returncode == 0, command.stderr
+    assert json.loads(command.stdout)["notes"] == []
+    assert files_with(open_storage(user.settings.lake), "ticket3") == []
