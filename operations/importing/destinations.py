@@ -41,6 +41,7 @@ EventBatches = Iterable[tuple[Kind, pa.RecordBatch]]
 _PARTITIONS: Final = 12
 _RELOAD_S: Final = 12  # one worker finds a new flag file within 5 s, and the other workers within 5 s more
 
+_MAX_UNREAD: Final = 100_000  # records of a partition; without the workers' lake, whole topics seem unread
 _BUFFERED_BYTES: Final = 48 * 2**20
 _CLOSE_BYTES: Final = 150 * 10**6
 
@@ -72,14 +73,15 @@ class KafkaDestination:
                 "import it in one file with the published rows"
             )
 
-    def _published(self, book: ContractBook, first: Instant, last: Instant) -> Iterator[pa.RecordBatchReader]:
+    def _published(self, book: ContractBook, since: Instant, until: Instant) -> Iterator[pa.RecordBatchReader]:
         """Yield the lake's events between two times, and those that no worker has stored, if this user may read."""
         settings = self._settings
         storage = open_storage(settings.lake)
         manifests = newest_manifests(storage) if storage.exists(LAKE_FILE) else []
+        manifests = [manifest for manifest in manifests if not manifest.is_local]  # a trial has published nothing
         if manifests:
             with closing(connect(settings.lake, flag_views=False)) as lake, translated_errors(settings.lake):
-                yield stream_batches(lake.sql(f"{_EVENTS} WHERE time BETWEEN {first} AND {last}"), 100_000)
+                yield stream_batches(lake.sql(f"{_EVENTS} WHERE time BETWEEN {since} AND {until}"), 100_000)
 
         stored = {
             (topic.name, manifest.partition): topic.next_offset
@@ -91,8 +93,8 @@ class KafkaDestination:
         with suppress(NotPermitted), duckdb.connect() as connection:
             for kind, topic in zip(KINDS, settings.topics, strict=True):
                 unread = {
-                    (topic, number): OffsetSpan(max(span.first, stored.get((topic, number), 0)), span.end)
-                    for number, span in reader.spans(topic).items()
+                    (topic, number): OffsetSpan(max(first, stored.get((topic, number), 0), end - _MAX_UNREAD), end)
+                    for number, (first, end) in reader.spans(topic).items()
                 }
                 for _, _, records in reader.read(unread):
                     decoded = decoder.decode(kind, topic, records, Clock().now())

@@ -12,7 +12,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import Duration, Instant
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.times import MAX_TIME, MIN_TIME, format_time
 from contracts.wire.columns import KINDS, Kind
 from contracts.wire.markers import VERSION_MARKER
@@ -35,6 +35,7 @@ _SCHEMA: Final = pa.schema(
 
 _BATCH_ROWS: Final = 20_000
 _KEY: Final = "md5_number(concat_ws('/', kind, flag_key, unit_id, identity))"
+_NAME: Final = "concat_ws('/', kind, flag_key, event)"
 # An identity that a correction changes: the hash of a row or file with a number, or the checksum of an event.
 _IS_DERIVED: Final = r"regexp_matches(identity, '^[0-9a-f]{16}[-/]\d|^\d+@\d+$')"
 
@@ -195,33 +196,48 @@ class EventSpool:
         """Return the file and line of a row that would count again, because it was published with other values.
 
         Such a row is new, and takes the place of a published event that the spool lacks: it has that event's unit and
-        time. If the spool repeats other events exactly, the unit or the time is enough. An event with an ID or a
-        version of its own says for itself what it replaces. `published` has the columns of `drop_known`.
+        time. Further rows may share a date or a minute too, so then most new rows must match, or all lacking events.
+        In the latter case, the unit or a unique time is enough if the spool repeats other events exactly.
+
+        An event with an ID or a version of its own says for itself what it replaces. `published` has the columns of
+        `drop_known`.
         """
         if not self.count(_IS_DERIVED):
             return None
         sql = self._connection.sql
         first, last = self.span()
-        columns = "kind, flag_key, event, unit_id, time, identity"
+        columns = f"{_NAME} AS name, unit_id, time, {_KEY} AS key, {_IS_DERIVED} AS is_derived"
         sql(f"CREATE TABLE published AS SELECT {columns} FROM spool LIMIT 0")
+        sql(f"CREATE TABLE names AS SELECT DISTINCT {_NAME} FROM spool")
         # An event without a flag and an ID is stored without its checksum, so it cannot be compared.
-        is_comparable = f"identity IS NOT NULL AND time BETWEEN {first} AND {last}"
+        is_comparable = f"identity IS NOT NULL AND time BETWEEN {first} AND {last} AND {_NAME} IN (FROM names)"
         for events in published:
             self._connection.register("events", events)
             sql(f"INSERT INTO published SELECT {columns} FROM events WHERE {is_comparable}")
 
+        sql(f"CREATE TABLE omitted AS SELECT DISTINCT * FROM published WHERE key NOT IN (SELECT {_KEY} FROM spool)")
         sql(f"""
-            CREATE TABLE omitted AS SELECT *, concat_ws('/', kind, flag_key, event) AS name
-            FROM published WHERE {_KEY} NOT IN (SELECT {_KEY} FROM spool)""")
-        is_known = f"{_KEY} IN (SELECT {_KEY} FROM published)"
-        is_correctable = f"{_IS_DERIVED} AND {self.count(is_known) > 0}"
+            CREATE TABLE added AS FROM (SELECT file, line, {columns} FROM spool
+                WHERE NOT contains(decode(value), '"{VERSION_MARKER}"'))
+            WHERE is_derived AND key NOT IN (SELECT key FROM published)""")
+
+        def is_in(table: str, fields: str) -> str:
+            return f"(name, {fields}) IN (SELECT name, {fields} FROM {table})"
+
+        is_same = is_in("omitted", "unit_id, time")
+        is_moved = is_replaced = "false"
+        if self.count(f"{_KEY} IN (SELECT key FROM published)"):
+            own = "(FROM omitted WHERE is_derived)"
+            alone = f"(FROM {own} QUALIFY count(*) OVER (PARTITION BY name, time) = 1)"
+            is_moved = f"{is_in(own, 'unit_id')} OR {is_in(alone, 'time')}"
+            is_replaced = f"{is_in('added', 'unit_id')} OR {is_in(alone, 'time')} AND {is_in('added', 'time')}"
+        has_seconds = f"(time + 1) % {MINUTE} > 1"  # an outcome of a date has that day's last microsecond
         query = f"""
-            SELECT file, line FROM (SELECT *, concat_ws('/', kind, flag_key, event) AS name FROM spool)
-            WHERE {_IS_DERIVED} AND NOT {is_known} AND NOT contains(decode(value), '"{VERSION_MARKER}"') AND (
-                (name, unit_id, time) IN (SELECT name, unit_id, time FROM omitted)
-                OR (name, unit_id) IN (SELECT name, unit_id FROM omitted WHERE {is_correctable})
-                OR (name, time) IN (SELECT name, time FROM omitted WHERE {is_correctable})
-            ) ORDER BY ALL LIMIT 1"""
+            SELECT file, line FROM added
+            WHERE {is_same} AND ({has_seconds} OR (SELECT avg(({is_same})::INT) > 0.5 FROM added))
+                OR ({is_same} OR {is_moved}) AND (
+                    SELECT bool_and({is_in("added", "unit_id, time")} OR {is_replaced}) FROM omitted WHERE is_derived)
+            ORDER BY ALL LIMIT 1"""
         return next(iter(sql(query).fetchall()), None)
 
     def batches(self, *, undated_first: bool) -> Iterator[tuple[Kind, pa.RecordBatch]]:

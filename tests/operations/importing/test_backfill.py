@@ -65,3 +65,29 @@ def test_an_event_with_an_id_or_a_version_is_published_beside_a_similar_event(us
     with pytest.raises(SettingsError, match="was published with other values"):
         publish_event(amount=2)
     assert publish_event(amount=2, **{"evidence.version": 1}) == publish_event(amount=3, eventId="second") == 1
+
+
+def daily(units, days):
+    """Return a call of each unit on each day, without times of day."""
+    rows = tickets(40, solved=None, cost=lambda n, _: n + 1)
+    return [rows[unit] | {"time": f"2026-06-0{day}"} for day in days for unit in units]
+
+
+@pytest.mark.nightly
+def test_each_region_may_publish_a_growing_file_of_dates(user):
+    east, west = range(20), range(20, 40)
+    for units, days in ((east, [1]), (west, [1]), (east, [1, 2]), (west, [1, 2])):
+        publish(user, daily(units, days))
+    with pytest.raises(SettingsError, match="was published with other values"):
+        publish(user, [row | {"cost": 100} for row in daily(west, [2])])
+
+
+def test_the_second_file_of_a_day_may_have_further_calls_of_some_units(user):
+    publish(user, daily(range(24), [1]))
+    assert publish(user, [row | {"cost": row["cost"] + 50} for row in daily(range(20, 40), [1])]).events == 40
+
+
+@pytest.mark.nightly
+def test_a_file_that_was_only_tried_locally_may_be_corrected_and_published(user):
+    user.imports("x.csv", *ROWS, flag="x")
+    assert publish(user, corrected(cost=100)).events == 80
