@@ -194,7 +194,7 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         """Return whether nearly all units pay a summed expense, so that a unit's 0 only means that its bill is due.
 
         If bills come 15 minutes late, those zeros would hide any cost in a window of 15 minutes. The newer half of the
-        units is left out for the same reason.
+        units is left out for the same reason. So is a variation without any bill, such as a control without a model.
         """
         if not is_unknown_without_field(self.metric) or not self.is_upper:
             return False
@@ -204,7 +204,9 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         has_event = np.isin(entries.unit, sample.unit[~sample.is_exposure & (sample.value != IGNORED)])
         if not has_event.any():
             return False
-        return bool(has_event[entries.time <= np.median(entries.time[has_event])].mean() >= NEARLY_ALL_SHARE)
+        is_billed = np.isin(entries.variation, entries.variation[has_event])
+        is_due = is_billed & (entries.time <= np.median(entries.time[has_event]))
+        return bool(has_event[is_due].mean() >= NEARLY_ALL_SHARE)
 
     @property
     def _is_bad_without_event(self) -> bool:

@@ -194,3 +194,17 @@ def test_late_bills_hide_no_cost_from_a_threshold(share, amount, rules):
     is_dearer = IS_CANDIDATE & (UNITS >= 1_900)
     bills = sent("outcome", 30 * MINUTE, LUCK[0] < share, np.where(is_dearer, amount, 3) + LUCK[1])
     assert fired(cost, [THRESHOLD("above: 6.5")], sent("exposure"), bills) == rules
+
+
+@pytest.mark.parametrize(("tokens", "rules"), [(500, []), (0, ["threshold"])])
+def test_zeros_fire_a_low_threshold_soon_if_healthy_units_have_none(tokens, rules):
+    length = metric("field: v, kind: mean, aggregate: last, goal: increase")
+    answers = sent("outcome", value=np.where(IS_CANDIDATE, tokens, 500) * (0.5 + LUCK[0]))
+    assert fired(length, [THRESHOLD("below: 10")], sent("exposure"), answers, hour=1) == rules
+
+
+@pytest.mark.parametrize(("amount", "rules"), [(3, []), (15, ["threshold"])])
+def test_late_bills_hide_no_cost_if_control_is_free(amount, rules):
+    cost = metric("field: v, kind: mean, aggregate: sum, goal: decrease")
+    bills = sent("outcome", 30 * MINUTE, IS_CANDIDATE, np.where(UNITS >= 1_900, amount, 3) + LUCK[1])
+    assert fired(cost, [THRESHOLD("above: 6.5")], sent("exposure"), bills) == rules
