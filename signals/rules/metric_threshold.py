@@ -105,10 +105,11 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
             observations = replace(
                 observations, value=np.where(np.isinf(observations.value), IGNORED, observations.value)
             )
-        elif self._is_bad_without_event or self._improves_with_events:
+        must_wait = self._is_bad_without_event and metric.missing is not None
+        if must_wait or self._improves_with_events:
             is_needed = (observations.time >= since - self._lead_time) | observations.has_versions
-            timeline = MetricTimeline(self.contract, self.metric, observations.at(is_needed))
-            if self._is_bad_without_event or timeline.is_repeated():
+            timeline = MetricTimeline(self.contract, metric, observations.at(is_needed))
+            if must_wait or timeline.is_repeated():
                 return SlidingUnits.of_ended_windows(timeline)
 
         timeline = MetricTimeline(self.contract, metric, select_recent(metric, observations, since))
@@ -191,12 +192,17 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         return units_sql(self.contract, metric, question), f"nullif(greatest({excess}, 0), 0)"
 
     def _expects_event_of_each_unit(self, observations: EventArrays) -> bool:
-        """Return whether nearly all units pay a summed expense, so that a unit's 0 only means that its bill is due.
+        """Return whether nearly all units have the event of a sum, so that a unit's 0 only means that its event is due.
 
         If bills come 15 minutes late, those zeros would hide any cost in a window of 15 minutes. The newer half of the
         units is left out for the same reason. So is a variation without any bill, such as a control without a model.
+
+        Against a lower bound, zeros make the rule wait for the metric's window. But there, absent events may be the
+        harm, so all units of each variation are checked.
         """
-        if not is_unknown_without_field(self.metric) or not self.is_upper:
+        is_expense = self.is_upper and is_unknown_without_field(self.metric)
+        is_gain = not self.is_upper and self.metric.presumes_zero and self._is_bad_without_event
+        if not (is_expense or is_gain):
             return False
         sample = observations.at(observations.unit % (len(observations) // _SAMPLED_EVENTS + 1) == 0)
         exposures = sample.at(sample.is_exposure).by_unit()
@@ -204,6 +210,8 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         has_event = np.isin(entries.unit, sample.unit[~sample.is_exposure & (sample.value != IGNORED)])
         if not has_event.any():
             return False
+        if is_gain:
+            return all(has_event[entries.variation == each].mean() >= NEARLY_ALL_SHARE for each in {*entries.variation})
         is_billed = np.isin(entries.variation, entries.variation[has_event])
         is_due = is_billed & (entries.time <= np.median(entries.time[has_event]))
         return bool(has_event[is_due].mean() >= NEARLY_ALL_SHARE)

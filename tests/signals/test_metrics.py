@@ -208,3 +208,17 @@ def test_late_bills_hide_no_cost_if_control_is_free(amount, rules):
     cost = metric("field: v, kind: mean, aggregate: sum, goal: decrease")
     bills = sent("outcome", 30 * MINUTE, IS_CANDIDATE, np.where(UNITS >= 1_900, amount, 3) + LUCK[1])
     assert fired(cost, [THRESHOLD("above: 6.5")], sent("exposure"), bills) == rules
+
+
+@pytest.mark.parametrize(
+    ("window", "senders", "points", "rules"),
+    [
+        pytest.param("7d", ALL, 50, [], id="the same points"),
+        pytest.param("7d", ALL, 0, ["threshold"], id="no points"),
+        pytest.param("1h", ~IS_CANDIDATE | (UNITS < 1_700), 50, ["threshold"], id="events that have stopped"),
+    ],
+)
+def test_a_sum_with_an_event_of_each_unit_need_not_wait_for_its_window(window, senders, points, rules):
+    score = metric("field: v, kind: mean, aggregate: sum, goal: increase").replace("1h", window)
+    scores = sent("outcome", MINUTE, senders, np.where(IS_CANDIDATE, points, 50) * (0.5 + LUCK[0]))
+    assert fired(score, [THRESHOLD("below: 20")], sent("exposure"), scores) == rules
