@@ -21,7 +21,7 @@ export interface Assignment {
   /** The kind of unit, such as conversation, user or account. */
   assignmentUnit: string;
   experimentKey?: string;
-  attributes?: Record<string, string>;
+  attributes?: Record<string, string | number | boolean>;
   segments?: string[];
   reason?: string;
   /** The route that the variation should run. */
@@ -45,7 +45,7 @@ export function promisedRoute(assignments: Assignments): Route {
 
 export interface FlagOptions {
   unit: string;
-  /** The context's string fields to publish as attributes. Other fields stay private. */
+  /** The context's fields to publish as attributes. Other fields stay private. */
   attributes?: string[];
   /** The name of the context field that lists the unit's segments. */
   segments?: string;
@@ -92,7 +92,7 @@ export function assignmentOf(
     unitId: context.targetingKey,
     variation: options?.variations?.[variant] ?? variant,
     assignmentUnit: options?.unit,
-    attributes: textsOf(context, options?.attributes ?? []),
+    attributes: scalarsOf(context, options?.attributes ?? []),
     segments: options?.segments ? (context[options.segments] as string[]) : undefined,
     reason,
     promised: textsOf(promised, ROUTE_FIELDS),
@@ -105,6 +105,11 @@ function warnIfOneSided(flagKey: string, variant: string | undefined): void {
   resultsByFlag.set(flagKey, results.set(variant, (results.get(variant) ?? 0) + 1));
   if (results.size === 2 && results.has(undefined) && Math.min(...results.values()) >= ONE_SIDED_AFTER)
     warnOnce(`${flagKey} assigns only one variation, and other units get its default; ${USE_VARIANTS}`);
+}
+
+function scalarsOf(context: object, names: string[]): Assignment["attributes"] {
+  const isScalar = (value: unknown) => ["string", "number", "boolean"].includes(typeof value);
+  return Object.fromEntries(Object.entries(context).filter(([name, value]) => names.includes(name) && isScalar(value)));
 }
 
 function textsOf(source: unknown, names: string[]): Record<string, string> {

@@ -121,7 +121,9 @@ test("an event with an invalid time or version is dropped, since it would count 
 
 test("attributes that an exclusion may name are published as text", () => {
   const { evidence, published } = recording();
-  evidence.outcome({ ...assignment, attributes: { staff: true, score: 0.5 } as never }, "done");
+  const context = { targetingKey: "u", staff: true, score: 0.5, age: 40, cart: {} };
+  const options = { unit: "user", attributes: ["staff", "score", "cart"] };
+  evidence.outcome(assignmentOf({ flagKey: "answer", value: "m", variant: "v2" }, context, options), "done");
   assert.deepEqual(published.outcomes[0]?.attributes, { staff: "true", score: "0.5" });
 });
 

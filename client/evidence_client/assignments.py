@@ -52,7 +52,7 @@ class Assignment:
     """The kind of unit, such as conversation, user or account."""
     experiment_key: str | None = None
     """The experiment's key. It can be given in addition to the flag key, or instead of it."""
-    attributes: Mapping[str, str] = field(default_factory=dict)
+    attributes: Mapping[str, str | float] = field(default_factory=dict)
     segments: Sequence[str] = ()
     reason: str | None = None
     """Why the flag chose this variation."""
@@ -141,7 +141,7 @@ class Assignments:
         """Remember the assignments of `flags`, which maps each flag key to its kind of unit, such as "user".
 
         Name only flags that have a flag file. For a GrowthBook experiment without a feature, use its own key.
-        `attributes` names the string fields of the evaluation context to publish, and `segments` names the field that
+        `attributes` names the fields of the evaluation context to publish, and `segments` names the field that
         lists the unit's segments. No other field is published. If the segments are not a list of strings, events are
         dropped as `invalid`, so that an excluded unit cannot count. The cache keeps up to `most` assignments, each for
         `ttl_s` seconds.
@@ -175,7 +175,9 @@ class Assignments:
     ) -> Assignment:
         """Store and return the assignment of an evaluation; the flag must be one of `flags`."""
         segments: Any = context.get(self._segments, ()) if self._segments else ()
-        attributes = {name: text for name in self._attributes if isinstance(text := context.get(name), str)}
+        attributes = {
+            name: held for name in self._attributes if isinstance(held := context.get(name), str | int | float)
+        }
         assignment = Assignment(
             flag_key=None if is_experiment else flag,
             experiment_key=flag if is_experiment else None,

@@ -28,6 +28,14 @@ def assignments():
     return Assignments({KEY: "user"}, attributes=["plan"])
 
 
+def test_named_booleans_and_numbers_of_the_context_are_published_for_exclusions():
+    context = {"staff": True, "seats": 3, "age": 40, "cart": {}}
+    assignments = Assignments({KEY: "user"}, attributes=["staff", "seats", "cart"])
+    published = MemoryPublisher()
+    Evidence(published).outcome(assignments.remember(KEY, "ada", "v2", "m", context), "done")
+    assert published.outcomes[0]["attributes"] == {"staff": "true", "seats": "3"}
+
+
 def assert_a_fifth_is_split_evenly(assigned):
     counts = Counter((each.variation, each.promised.model_route) for each in assigned if each)
     assert counts == pytest.approx({("control", "a"): 100, ("candidate", "b"): 100}, abs=25)
