@@ -1,4 +1,4 @@
-"""The thresholds by which a readout decides, each with its reason. docs/readout-details.md lists them.
+"""The thresholds by which a readout decides, each with its reason.
 
 Error rates are in `readout.statistics`. The thresholds for periods, stops and gaps in the traffic are in
 `unit_metrics.cohorts`.
