@@ -1,7 +1,7 @@
 """Detects a metric beyond a threshold: `{metric: latency, above: 4000, window: 15m}`. Pure."""
 
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import numpy as np
@@ -38,11 +38,15 @@ _WITHOUT_ZEROS: Final = "without_zeros"
 """A number of a signal that counted only the units with an event, although its metric is a sum."""
 
 
+@dataclass(frozen=True)
 class MetricThresholdDetector(ThresholdDetector[MetricRule]):
     """Compares a metric with a threshold.
 
     A quantile is tested as a share: p95 is above 4,000 if more than 5% of the values are.
     """
+
+    keeps_zeros: bool = field(default=False, compare=False)
+    """Whether units without an event count as 0, even if nearly all units of some variation have the event."""
 
     kind = "metric"
     reads_tables = True
@@ -84,14 +88,23 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         return self.rule.metric
 
     @property
-    def units_key(self) -> bool:
-        return self._is_bad_without_event
+    def units_key(self) -> tuple[bool, bool]:
+        return self._is_bad_without_event, self.keeps_zeros
 
     def observe(self, events: pa.Table) -> EventArrays:
         return observe_metric(self.contract, self.metric, events)
 
     def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
-        return (watch.series() for watch in watch_variations(self, observations, time_range))
+        """Leave out the zeros of a sum only in the variations where they stand for events that are due."""
+        expects_events = self._expects_events_by_variation(observations)
+        watches = watch_variations(self, observations, time_range)
+        if any(expects_events.values()) and not all(expects_events.values()):
+            with_zeros = watch_variations(replace(self, keeps_zeros=True), observations, time_range)
+            watches = [
+                watch if expects_events.get(watch.variation, True) else watch_with_zeros
+                for watch, watch_with_zeros in zip(watches, with_zeros, strict=True)
+            ]
+        return (watch.series() for watch in watches)
 
     def units(self, observations: EventArrays, since: Instant) -> SlidingUnits:
         """Return the units to test.
@@ -192,29 +205,42 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         return units_sql(self.contract, metric, question), f"nullif(greatest({excess}, 0), 0)"
 
     def _expects_event_of_each_unit(self, observations: EventArrays) -> bool:
+        return any(self._expects_events_by_variation(observations).values())
+
+    def _expects_events_by_variation(self, observations: EventArrays) -> dict[int, bool]:
         """Return whether nearly all units have the event of a sum, so that a unit's 0 only means that its event is due.
 
         If bills come 15 minutes late, those zeros would hide any cost in a window of 15 minutes. The newer half of the
-        units is left out for the same reason. So is a variation without any bill, such as a control without a model.
+        units is left out for the same reason. A variation without any bill has no entry in the result.
 
         Against a lower bound, zeros make the rule wait for the metric's window. But there, absent events may be the
-        harm, so all units of each variation are checked.
+        harm, so only the units that are younger than the events' usual delay are left out.
         """
         is_expense = self.is_upper and is_unknown_without_field(self.metric)
         is_gain = not self.is_upper and self.metric.presumes_zero and self._is_bad_without_event
-        if not (is_expense or is_gain):
-            return False
+        if self.keeps_zeros or not (is_expense or is_gain):
+            return {}
+
         sample = observations.at(observations.unit % (len(observations) // _SAMPLED_EVENTS + 1) == 0)
-        exposures = sample.at(sample.is_exposure).by_unit()
-        entries = exposures.at(is_run_start(exposures.unit))
-        has_event = np.isin(entries.unit, sample.unit[~sample.is_exposure & (sample.value != IGNORED)])
+        entries = _first_of_each_unit(sample.at(sample.is_exposure))
+        events = _first_of_each_unit(sample.at(~sample.is_exposure & (sample.value != IGNORED)))
+        has_event = np.isin(entries.unit, events.unit)
         if not has_event.any():
-            return False
+            return {}
+
         if is_gain:
-            return all(has_event[entries.variation == each].mean() >= NEARLY_ALL_SHARE for each in {*entries.variation})
-        is_billed = np.isin(entries.variation, entries.variation[has_event])
-        is_due = is_billed & (entries.time <= np.median(entries.time[has_event]))
-        return bool(has_event[is_due].mean() >= NEARLY_ALL_SHARE)
+            delays = events.time[np.isin(events.unit, entries.unit)] - entries.time[has_event]
+            is_due = entries.time <= sample.time.max() - np.median(delays)
+        else:
+            is_due = np.zeros(len(entries), bool)
+            for variation in np.unique(entries.variation[has_event]):
+                is_own = entries.variation == variation
+                is_due |= is_own & (entries.time <= np.median(entries.time[is_own & has_event]))
+
+        return {
+            variation: bool(has_event[is_due & (entries.variation == variation)].mean() >= NEARLY_ALL_SHARE)
+            for variation in np.unique(entries.variation[is_due]).tolist()
+        }
 
     @property
     def _is_bad_without_event(self) -> bool:
@@ -230,3 +256,9 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         """How far before a tested time span events must be read to compute its units' values."""
         may_wait = self._is_bad_without_event or self._improves_with_events
         return LOOKBACK + may_wait * self.metric.window_us
+
+
+def _first_of_each_unit(events: EventArrays) -> EventArrays:
+    """Return each unit's earliest event, in order of unit."""
+    ordered = events.by_unit()
+    return ordered.at(is_run_start(ordered.unit))

@@ -222,3 +222,21 @@ def test_a_sum_with_an_event_of_each_unit_need_not_wait_for_its_window(window, s
     score = metric("field: v, kind: mean, aggregate: sum, goal: increase").replace("1h", window)
     scores = sent("outcome", MINUTE, senders, np.where(IS_CANDIDATE, points, 50) * (0.5 + LUCK[0]))
     assert fired(score, [THRESHOLD("below: 20")], sent("exposure"), scores) == rules
+
+
+@pytest.mark.parametrize(("amount", "rules"), [(3, []), (15, ["threshold"])])
+def test_late_bills_hide_no_cost_if_control_rarely_pays(amount, rules):
+    """Control's bills are above the threshold, but its cost per unit is far below."""
+    cost = metric("field: v, kind: mean, aggregate: sum, goal: decrease")
+    amounts = np.where(IS_CANDIDATE, np.where(UNITS >= 1_900, amount, 3), 15) + LUCK[1]
+    bills = sent("outcome", 30 * MINUTE, IS_CANDIDATE | (LUCK[0] < 0.25), amounts)
+    assert fired(cost, [THRESHOLD("above: 6.5")], sent("exposure"), bills) == rules
+
+
+@pytest.mark.parametrize(("points", "rules"), [(50, []), (5, ["threshold"])])
+@pytest.mark.parametrize(("delay", "senders"), [(HOUR, ALL), (MINUTE, IS_CANDIDATE)], ids=["late", "not in control"])
+def test_a_sum_does_not_wait_for_its_window_because_of_new_units_or_control(delay, senders, points, rules):
+    score = metric("field: v, kind: mean, aggregate: sum, goal: increase").replace("1h", "7d")
+    is_sent = senders & (UNITS * 9 * SECOND + delay < 6 * HOUR)
+    scores = sent("outcome", delay, is_sent, np.where(IS_CANDIDATE, points, 50) * (0.5 + LUCK[0]))
+    assert fired(score, [THRESHOLD("below: 20")], sent("exposure"), scores) == rules
