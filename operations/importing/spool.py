@@ -197,7 +197,8 @@ class EventSpool:
 
         Such a row is new, and takes the place of a published event that the spool lacks: it has that event's unit and
         time. Further rows may share a date or a minute too, so then most new rows must match, or all lacking events.
-        In the latter case, the unit or a unique time is enough if the spool repeats other events exactly.
+        In the latter case, the unit or a unique time is enough if the spool repeats other events exactly. But a unit's
+        row before or after all repeated events only makes the export longer.
 
         An event with an ID or a version of its own says for itself what it replaces. `published` has the columns of
         `drop_known`.
@@ -226,11 +227,16 @@ class EventSpool:
 
         is_same = is_in("omitted", "unit_id, time")
         is_moved = is_replaced = "false"
-        if self.count(f"{_KEY} IN (SELECT key FROM published)"):
+        [(since, until)] = sql(
+            f"SELECT min(time), max(time) FROM spool WHERE {_KEY} IN (SELECT key FROM published)"
+        ).fetchall()
+        if since is not None:
+            is_between = f"time BETWEEN {since} AND {until}"
+            between = f"(FROM added WHERE {is_between})"
             own = "(FROM omitted WHERE is_derived)"
             alone = f"(FROM {own} QUALIFY count(*) OVER (PARTITION BY name, time) = 1)"
-            is_moved = f"{is_in(own, 'unit_id')} OR {is_in(alone, 'time')}"
-            is_replaced = f"{is_in('added', 'unit_id')} OR {is_in(alone, 'time')} AND {is_in('added', 'time')}"
+            is_moved = f"{is_between} AND {is_in(own, 'unit_id')} OR {is_in(alone, 'time')}"
+            is_replaced = f"{is_in(between, 'unit_id')} OR {is_in(alone, 'time')} AND {is_in('added', 'time')}"
         has_seconds = f"(time + 1) % {MINUTE} > 1"  # an outcome of a date has that day's last microsecond
         query = f"""
             SELECT file, line FROM added

@@ -91,3 +91,9 @@ def test_the_second_file_of_a_day_may_have_further_calls_of_some_units(user):
 def test_a_file_that_was_only_tried_locally_may_be_corrected_and_published(user):
     user.imports("x.csv", *ROWS, flag="x")
     assert publish(user, corrected(cost=100)).events == 80
+
+
+def test_a_longer_export_may_have_new_calls_of_units_that_another_file_has_too(user):
+    publish(user, ROWS)
+    publish(user, [ROWS[5] | {"time": at(27), "cost": 100}])
+    assert publish(user, [*ROWS, ROWS[5] | {"time": at(300)}]).events == 82
