@@ -100,6 +100,10 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     if restored or damaged_lake:
         if ids or attributes or not restored:
             raise SettingsError("--restored takes no IDs, and --damaged-lake requires it; see: evidence forget --help")
+        if not (uses_kafka or damaged_lake):
+            raise SettingsError(
+                "a lake of local imports has no copy of its deletions; add --damaged-lake, or forget the IDs again"
+            )
         ids, repeats = _find_returned_ids(settings, damaged_lake, uses_kafka=uses_kafka)
     elif not (ids or attributes):
         raise SettingsError("nothing to forget: name a unit, --from or --attribute; see: evidence forget --help")

@@ -71,3 +71,18 @@ def test_a_lake_of_local_imports_forgets_without_kafka(tmp_path: Path) -> None:
     assert command.returncode == 0, command.stderr
     assert json.loads(command.stdout)["notes"] == []
     assert files_with(open_storage(user.settings.lake), "ticket3") == []
+
+
+def test_a_restored_lake_of_local_imports_asks_for_the_damaged_lake(tmp_path: Path) -> None:
+    user = User(tmp_path)
+    lake, variables = Path(user.settings.lake), environment(user.settings)
+    user.imports("x.csv", *tickets(10, ticket=lambda n, _: f"ticket{n}"))
+    backup = shutil.copytree(lake, tmp_path / "backup")
+    assert run(variables, "forget", "ticket3").returncode == 0
+    damaged = lake.rename(tmp_path / "damaged")
+    backup.rename(lake)
+
+    command = run(variables, "forget", "--restored")
+    assert (command.returncode, "add --damaged-lake" in command.stderr) == (2, True)
+    assert run(variables, "forget", "--restored", "--damaged-lake", str(damaged)).returncode == 0
+    assert files_with(open_storage(str(lake)), "ticket3") == []
