@@ -107,9 +107,11 @@ function warnIfOneSided(flagKey: string, variant: string | undefined): void {
     warnOnce(`${flagKey} assigns only one variation, and other units get its default; ${USE_VARIANTS}`);
 }
 
-function scalarsOf(context: object, names: string[]): Assignment["attributes"] {
-  const isScalar = (value: unknown) => ["string", "number", "boolean"].includes(typeof value);
-  return Object.fromEntries(Object.entries(context).filter(([name, value]) => names.includes(name) && isScalar(value)));
+/** Returns text, since a stored assignment may reach a client before 0.15.0, which drops events with other values. */
+function scalarsOf(context: object, names: string[]): Record<string, string> {
+  const isScalar = (value: unknown) => ["string", "boolean"].includes(typeof value) || Number.isFinite(value);
+  const entries = Object.entries(context).filter(([name, value]) => names.includes(name) && isScalar(value));
+  return Object.fromEntries(entries.map(([name, value]) => [name, String(value)]));
 }
 
 function textsOf(source: unknown, names: string[]): Record<string, string> {

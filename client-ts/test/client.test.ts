@@ -123,8 +123,12 @@ test("attributes that an exclusion may name are published as text", () => {
   const { evidence, published } = recording();
   const context = { targetingKey: "u", staff: true, score: 0.5, age: 40, cart: {} };
   const options = { unit: "user", attributes: ["staff", "score", "cart"] };
-  evidence.outcome(assignmentOf({ flagKey: "answer", value: "m", variant: "v2" }, context, options), "done");
+  const evaluated = assignmentOf({ flagKey: "answer", value: "m", variant: "v2" }, context, options);
+  assert.deepEqual(evaluated?.attributes, { staff: "true", score: "0.5" }); // as older clients require
+  evidence.outcome(evaluated, "done");
+  evidence.outcome({ ...assignment, attributes: { staff: true, score: 0.5 } }, "done");
   assert.deepEqual(published.outcomes[0]?.attributes, { staff: "true", score: "0.5" });
+  assert.deepEqual(published.outcomes[1]?.attributes, { staff: "true", score: "0.5" });
 });
 
 test("flush gives up on a producer that hangs", async () => {

@@ -1,6 +1,7 @@
 """The decisions of flags: a unit's assignment, a variation's route, and a cache of the latest assignments."""
 
 import json
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar, cast
@@ -176,7 +177,7 @@ class Assignments:
         """Store and return the assignment of an evaluation; the flag must be one of `flags`."""
         segments: Any = context.get(self._segments, ()) if self._segments else ()
         attributes = {
-            name: held for name in self._attributes if isinstance(held := context.get(name), str | int | float)
+            name: text for name in self._attributes if (text := _attribute_text(context.get(name))) is not None
         }
         assignment = Assignment(
             flag_key=None if is_experiment else flag,
@@ -197,3 +198,14 @@ class Assignments:
         entry = self._last.get((flag, id_text(unit_id)))
         if entry is not None:
             self._last.put((flag, id_text(unit_id)), (entry[0], False))
+
+
+def _attribute_text(value: object) -> str | None:
+    """Return a string, boolean or finite number as events have it, such as `true`, or `1` for 1.0; otherwise None.
+
+    An assignment may be sent to a service with a client before 0.15.0, which drops events with other attributes.
+    """
+    if isinstance(value, bool) or (isinstance(value, float) and math.isfinite(value)):
+        return json.dumps(value).removesuffix(".0")
+    text = id_text(value) if isinstance(value, int) else value
+    return text if isinstance(text, str) else None

@@ -36,6 +36,12 @@ def test_named_booleans_and_numbers_of_the_context_are_published_for_exclusions(
     assert published.outcomes[0]["attributes"] == {"staff": "true", "seats": "3"}
 
 
+def test_a_stored_assignment_has_only_text_attributes_as_older_clients_require():
+    context = {"plan": "", "staff": False, "seats": 3, "tier": 2.0, "score": 0.5, "unknown": float("nan")}
+    assignment = Assignments({KEY: "user"}, attributes=[*context]).remember(KEY, "ada", "v2", "m", context)
+    assert assignment.attributes == {"plan": "", "staff": "false", "seats": "3", "tier": "2", "score": "0.5"}
+
+
 def assert_a_fifth_is_split_evenly(assigned):
     counts = Counter((each.variation, each.promised.model_route) for each in assigned if each)
     assert counts == pytest.approx({("control", "a"): 100, ("candidate", "b"): 100}, abs=25)
