@@ -211,8 +211,15 @@ class Model:
             return readings
         return {key: [event for event in own if event.time < own[0].time + window] for key, own in readings.items()}
 
+    def overlooks_events(self):
+        """Return whether the metric has outcomes without a flag, which join no fact, so that a 0 could be false."""
+        is_of_facts = self.reader is FACTS and "event" in self.metric
+        return is_of_facts and any(event.source == "event" and not event.variation for event in self.events)
+
     def aggregate(self, readings):
         aggregate, values = self.metric["aggregate"], [event.fields["v"] for event in readings]
+        if not values and self.overlooks_events():
+            return []
         if not values:
             missing = (
                 0
