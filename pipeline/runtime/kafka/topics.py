@@ -67,8 +67,9 @@ _TEMPORARY: Final = {  # right after a topic was created, or while a broker leav
     Code.REPLICA_NOT_AVAILABLE,
     Code.OFFSET_NOT_AVAILABLE,
     Code._NOENT,  # noqa: SLF001  # the client's code for partitions without leaders
+    Code._DESTROY_BROKER,  # noqa: SLF001  # the client dropped the request, as its broker has left or moved
 }
-_NO_ANSWER: Final = {Code._TIMED_OUT, Code._TRANSPORT, Code._ALL_BROKERS_DOWN, Code._DESTROY_BROKER}  # noqa: SLF001
+_NO_ANSWER: Final = {Code._TIMED_OUT, Code._TRANSPORT, Code._ALL_BROKERS_DOWN}  # noqa: SLF001
 _CERTIFICATE_ALERT: Final = re.compile(r"alert (\w+ )?(certificate|unknown ca)")
 """TLS 1.3 refuses a client's certificate only after the handshake, so librdkafka reports a lost connection."""
 

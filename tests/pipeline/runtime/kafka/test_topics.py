@@ -3,11 +3,13 @@
 import time
 import weakref
 from collections.abc import Callable
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import KafkaError as Code
+from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.errors import KafkaError, KafkaUnavailable, SettingsError, TopicsUnfit
@@ -240,6 +242,22 @@ def test_a_topic_that_is_deleted_while_its_offsets_are_read_is_left_out(
             return super().list_offsets(*args, **kwargs)
 
     assert list(offsets_of(DeletesFirst(settings.librdkafka()), [deleted, kept])) == [kept]
+
+
+def test_a_request_that_is_dropped_because_its_broker_moved_is_repeated(
+    apache: ApacheKafka, settings_for: SettingsFor
+) -> None:
+    settings = settings_for(apache.bootstrap)
+    create_topics(settings, [], partitions=1, replication=1)
+    topic, dropped = settings.exposures_topic, Future()
+    dropped.set_exception(KafkaException(Code(Code._DESTROY_BROKER)))  # noqa: SLF001
+    first_answers = [{topic: dropped}]
+
+    class DropsFirst(AdminClient):
+        def describe_topics(self, *args, **kwargs):
+            return first_answers.pop() if first_answers else super().describe_topics(*args, **kwargs)
+
+    assert list(offsets_of(DropsFirst(settings.librdkafka()), [topic])) == [topic]
 
 
 # errors of the cluster
