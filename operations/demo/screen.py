@@ -81,6 +81,7 @@ def _decision(readout: BaseReadout) -> Iterator[Text]:
         yield Text(_INDENT + line)
     if isinstance(readout, FullReadout):
         rows = [evidence_words.metric_cells(readout, row) for row in readout.metrics]
+        yield Text()
         yield from _table(evidence_words.COLUMNS, rows, alignments="<>>>><")
 
 
@@ -122,10 +123,9 @@ def _count_line(count: int, text: str) -> Text:
 
 
 def _table(titles: Sequence[str], rows: Sequence[Sequence[str]], alignments: str) -> Iterator[Text]:
-    """Yield a blank line and the lines of a table. `alignments` has `<` or `>` for each column."""
+    """Yield the lines of a table. `alignments` has `<` or `>` for each column."""
     widths = [max(map(len, column)) for column in zip(titles, *rows, strict=True)]
     formats = [f"{alignment}{width}" for alignment, width in zip(alignments, widths, strict=True)]
-    yield Text()
     for cells in (titles, *rows):
         line = "   ".join(map(format, cells, formats))
         yield Text(_INDENT + line.rstrip(), "dim" if cells is titles else "")
