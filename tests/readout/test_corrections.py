@@ -5,6 +5,7 @@ import pytest
 from contracts.wire.markers import MOVED_MARKER, VERSION_MARKER
 from operations.live_facts import connect
 from sinks.committing.lineage import open_lake
+from sinks.committing.manifest import SCHEMA_VERSION
 from tests.support.lake.auditing import audited, busy_lab, newest, replace_manifest, rewrite, wrong
 from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row, said
@@ -91,10 +92,10 @@ def test_an_open_fact_has_its_correction(tmp_path, order):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(
-    ("release", "cost", "is_right"),
-    [("0.13.0", 80, True), ("0.13.0", 90, False), ("0.12.0", 90, True), ("0.12.0", 10, False)],
+    ("lake_format", "cost", "is_right"),
+    [(SCHEMA_VERSION, 80, True), (SCHEMA_VERSION, 90, False), (SCHEMA_VERSION, 10, False), (8, 90, True)],
 )
-def test_the_audit_checks_a_corrected_fact(release, cost, is_right):
+def test_the_audit_checks_a_corrected_fact(lake_format, cost, is_right):
     summed = "    cost: {event: done, field: cost, kind: mean, aggregate: sum, window: 24h, goal: decrease}"
     lab = Lab(contracts=(contract(FLAG + summed),))
     open_lake(lab.storage, lambda: "lake")
@@ -104,7 +105,7 @@ def test_the_audit_checks_a_corrected_fact(release, cost, is_right):
     lab.checkpoint(lab.reader(), close=True)
     assert [dict(fact["metrics"])["cost"] for fact in lab.rows("facts")] == [80]
 
-    replace_manifest(lab.storage, newest(lab.storage).model_copy(update={"pipeline_version": release}))
+    replace_manifest(lab.storage, newest(lab.storage).model_copy(update={"schema_version": lake_format}))
     rewrite(lab, "facts", lambda facts: [fact | {"metrics": dict(fact["metrics"]) | {"cost": cost}} for fact in facts])
     assert wrong(audited(lab)) == ({} if is_right else {"facts": {"different": 1}})
 

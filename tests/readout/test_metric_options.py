@@ -6,8 +6,9 @@ import pytest
 from contracts.errors import ContractError
 from signals.unit_values.observations import IGNORED
 from signals.unit_values.observing import observe_metric
+from sinks.committing.manifest import SCHEMA_VERSION
 from sinks.maintenance.forgetting import UnitRemover
-from tests.support.lake.auditing import audited
+from tests.support.lake.auditing import audited, newest, replace_manifest, wrong
 from tests.support.lake.searching import files_with
 from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row
 from tests.support.readout.units import read_unit_path
@@ -172,4 +173,7 @@ def test_the_audit_accepts_how_earlier_versions_counted_quoted_numbers_and_negat
         earlier.setattr("unit_metrics.kernel.aggregating.as_counted", lambda _, values: values)
         play.work()
     assert play.ask("SELECT liked FROM metrics_route") == [(0,)]
+    assert wrong(audited(play.lab)) == {"facts": {"different": 1}, "events": {"different": 2}}
+
+    replace_manifest(play.storage, newest(play.storage).model_copy(update={"schema_version": SCHEMA_VERSION - 1}))
     assert audited(play.lab).clean

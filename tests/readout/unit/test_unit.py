@@ -260,7 +260,7 @@ def test_an_unknown_unit_is_an_error_in_one_line(
     lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(lake, monkeypatch, "claen'") == 1
-    assert capsys.readouterr().err == "evidence: the lake has no record of claen'; similar IDs: clean\n"
+    assert capsys.readouterr().err == "evidence: the lake has no record of claen'; similar IDs: 'clean'\n"
 
 
 @pytest.mark.slow
