@@ -84,7 +84,7 @@ def _add_running_state(
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
     rollbacks = rollbacks_in_effect(observed.signals, rollback_records, history.traffic)
     stopped_at = _rollback_time(rollbacks, last_step)
-    activity = ActivityReader(storage, contract).read(now_us)
+    activity = ActivityReader(storage, contract, until=now_us).read(now_us)
     health = read_model_health(storage, contract, activity, metadata.reviews, now_us, planned=winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
     is_testing = not contract.states or contract.state_at(now_us) in _TESTING_STATES

@@ -37,7 +37,7 @@ class ActivityReader:
     """Keeps the last hour in memory, so that each further call reads only the new files."""
 
     def __init__(self, storage: Storage, contract: Contract, until: Instant = ALL_TIME.until) -> None:
-        """`until` saves reading the later files, for an hour in the past."""
+        """`until` saves reading and keeping later events, for a reader that is used once."""
         self._until = until
         self._storage = storage
         self._contract = contract
@@ -49,6 +49,11 @@ class ActivityReader:
     def read(self, now: Instant) -> RecentActivity:
         """Read the events that are new since the last call, and return the activity of the hour before `now`."""
         since = (now - HOUR) // MINUTE * MINUTE + MINUTE  # the first whole minute
+        self._read_new_events(since)
+        requests = self._events.at(self._events.time <= now).requests(since)
+        return _summarise_hour(self._contract, requests, self._events.unit[self._is_excluded], now)
+
+    def _read_new_events(self, since: Instant) -> None:
         flag_key = self._contract.flag_key
         columns = {*CALL_COLUMNS, "segments", *exclusion_columns(self._contract)}
         manifests = newest_manifests(self._storage)
@@ -64,14 +69,12 @@ class ActivityReader:
             if source != UNIT_EVENTS_SOURCE:
                 of_flag = events.filter(pc.equal(events["flag_key"], flag_key))
                 calls = CallEvents.of(self._contract, of_flag)
-                parts.append(calls.at(calls.is_needed))
-                exclusions.append((calls.is_exposure & is_excluded(self._contract, of_flag))[calls.is_needed])
+                is_kept = calls.is_needed & (calls.time <= self._until)
+                parts.append(calls.at(is_kept))
+                exclusions.append((calls.is_exposure & is_excluded(self._contract, of_flag))[is_kept])
         self._events = CallEvents.followed_by(*parts)
         self._is_excluded = np.concatenate(exclusions)
         self._positions = new_events.positions
-
-        requests = self._events.at(self._events.time <= now).requests(since)
-        return _summarise_hour(self._contract, requests, self._events.unit[self._is_excluded], now)
 
 
 def _may_have_closed(manifest: Manifest, since: Instant) -> bool:
