@@ -27,4 +27,5 @@ def plain(name: str, data: bytes) -> bytes:
     buffer = pa.BufferOutputStream()
     with pa.ipc.new_file(buffer, table.schema) as file:
         file.write_table(table)
-    return data + buffer.getvalue().to_pybytes()
+    # Parquet's statistics have values too. Arrow's stored bytes would only add halves of longer IDs, as LZ4 cuts them.
+    return (data if is_parquet else b"") + buffer.getvalue().to_pybytes()
