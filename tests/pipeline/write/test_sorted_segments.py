@@ -14,6 +14,7 @@ from sinks.formats import segments
 from sinks.maintenance.forgetting import UnitRemover
 from sinks.snapshot import take_snapshot
 from tests.support.lake.auditing import audited, replace_manifest
+from tests.support.lake.searching import plain
 from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 from unit_metrics.lake.segment_rows import SegmentRows
 
@@ -75,6 +76,14 @@ def test_the_order_of_stored_events_changes_no_result(unsorted_results, small_fi
     play(lab, writer, range(6, 72, 6))
     assert sorted_rows(writer.base) > 50
     assert results(lab) == unsorted_results
+
+
+def test_the_search_for_forgotten_ids_reads_the_index_too(small_files):
+    lab, writer = started()
+    play(lab, writer, range(6, 24, 6))
+    segment = next(segment for segment in writer.base.segments if segment.index_size)
+    data = lab.storage.read(segment.name)
+    assert plain(segment.name, data[: segment.index_size]) in plain(segment.name, data)
 
 
 @pytest.mark.slow

@@ -10,6 +10,8 @@ import pyarrow.parquet as pq
 from sinks.folders import Folder
 from sinks.storage import Storage
 
+ARROW_MAGIC = b"ARROW1"  # begins and ends each file
+
 
 def files_with(storage: Storage, pattern: str) -> list[str]:
     """Return the files that match the pattern anywhere, also in compressed columns."""
@@ -27,5 +29,9 @@ def plain(name: str, data: bytes) -> bytes:
     buffer = pa.BufferOutputStream()
     with pa.ipc.new_file(buffer, table.schema) as file:
         file.write_table(table)
-    # Parquet's statistics have values too. Arrow's stored bytes would only add halves of longer IDs, as LZ4 cuts them.
-    return (data if is_parquet else b"") + buffer.getvalue().to_pybytes()
+    decoded = buffer.getvalue().to_pybytes()
+    if is_parquet:
+        return data + decoded  # its statistics have values too
+    # Arrow's stored bytes have halves of longer IDs, as LZ4 cuts them. A sorted segment begins with its index file.
+    index, has_index, _ = data.partition(2 * ARROW_MAGIC)
+    return decoded + (plain(name, index + ARROW_MAGIC) if has_index else b"")
