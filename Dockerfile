@@ -16,10 +16,12 @@ COPY cli cli
 COPY contracts contracts
 COPY docs docs
 COPY examples examples
+COPY export export
 COPY operations operations
 COPY pipeline pipeline
 COPY readout readout
 COPY responder responder
+COPY runtime runtime
 COPY signals signals
 COPY sinks sinks
 COPY unit_metrics unit_metrics

@@ -24,10 +24,12 @@ PARENT: Final = "evidence_pipeline"
 PACKAGES: Final = (
     "cli",
     "contracts",
+    "export",
     "operations",
     "pipeline",
     "readout",
     "responder",
+    "runtime",
     "signals",
     "sinks",
     "unit_metrics",

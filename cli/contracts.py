@@ -25,8 +25,8 @@ from contracts.text.one_line import safe_text
 from contracts.yaml.lines import read_yaml
 from operations.schemas import event_schema, flag_file_schema, source_file_schema
 from operations.source_files.fields import Texts, check_sources, is_source_file
-from pipeline.flags.directory import FlagFiles, find_nested_files, load_contracts, read_flag_files, read_flag_texts
-from pipeline.runtime.settings import Settings, load
+from pipeline.flag_files.directory import FlagFiles, find_nested_files, load_contracts, read_flag_files, read_flag_texts
+from runtime.settings import Settings, load
 from signals.signal import Signal
 
 contracts_app = typer.Typer(
@@ -234,7 +234,7 @@ def source_findings(sources: Texts, settings: Settings) -> Iterator[RuleFinding]
 
 def missing_source_topics(settings: Settings, sources: Texts) -> Iterator[RuleFinding]:
     """Yield a finding for each source topic that does not exist. Raises KafkaError if no broker answers."""
-    from pipeline.runtime.kafka.topics import await_brokers, offsets_of  # noqa: PLC0415 - loads the Kafka client
+    from runtime.kafka.topics import await_brokers, offsets_of  # noqa: PLC0415 - loads the Kafka client
 
     for file, source in check_sources(sources, settings.topics)[0].items():
         existing = offsets_of(await_brokers(settings.librdkafka()), source.topics)
@@ -283,7 +283,7 @@ def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFin
 
 def topic_findings(settings: Settings, contracts: Iterable[Contract]) -> Iterator[RuleFinding]:
     """Yield a finding for each problem of the topics. Raises KafkaError if no broker answers."""
-    from pipeline.runtime.kafka.topics import check_topics  # noqa: PLC0415 - loads the Kafka client
+    from runtime.kafka.topics import check_topics  # noqa: PLC0415 - loads the Kafka client
 
     for problem in check_topics(settings, contracts):
         if problem.severity != "note":

@@ -13,9 +13,9 @@ from contracts.text.formatting import count_of
 from operations.demo.demo import run_demo
 from operations.demo.publish import run_traffic
 from operations.demo.traffic import HarmName
-from pipeline.flags.directory import read_flag_files
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import load
+from pipeline.flag_files.directory import read_flag_files
+from runtime.clock import Clock
+from runtime.settings import load
 
 
 def demo(

@@ -8,7 +8,7 @@ from rich.console import Console
 
 from cli.console import ExitCode, JsonOption, print_result
 from operations.doctor.diagnosis import DEFAULT_RECORDS, diagnose
-from pipeline.runtime.settings import load
+from runtime.settings import load
 
 WIDTH: Final = 110  # characters in a line, fewer on a narrow terminal
 

@@ -15,16 +15,16 @@ from contracts.durations import Duration
 from contracts.errors import SettingsError
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
-from pipeline.runtime import logs
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings, load
+from runtime import logs
+from runtime.clock import Clock
+from runtime.settings import Settings, load
 from sinks.exports import TableFormat
 from sinks.extras import install_hint
 from sinks.storage.temporary import process_directory
 from unit_metrics.tasks.choice import engine_for
 
 if TYPE_CHECKING:
-    from operations.table_export.export import ExportedTables, TableExport
+    from export.export import ExportedTables, TableExport
 
 export = typer.Typer(
     help="Export tables for analysts, as Parquet or Delta.", no_args_is_help=True, add_completion=False
@@ -49,7 +49,7 @@ def tables(
 
     Exits 4 if a flag has failed, or if it names a file that needs your attention.
     """
-    from operations.table_export.export import TableExport  # noqa: PLC0415 - loads DuckDB
+    from export.export import TableExport  # noqa: PLC0415 - loads DuckDB
 
     interval = None if every is None else parse_duration_option("--every", every)
     if interval and as_json:
@@ -73,8 +73,8 @@ def tables(
 
 
 def _keep_exporting(settings: Settings, table_export: "TableExport", interval: Duration) -> None:
-    from operations.table_export.metrics import monitor_of  # noqa: PLC0415
-    from operations.table_export.process import PORT, ExportProcess  # noqa: PLC0415
+    from export.metrics import monitor_of  # noqa: PLC0415
+    from export.process import PORT, ExportProcess  # noqa: PLC0415
 
     logs.configure(settings)
     stop = threading.Event()

@@ -23,10 +23,10 @@ from contracts.text.one_line import safe_text
 from operations.forget import restoring
 from operations.forget.external_data import ExternalCopy, await_workers, copies_outside, source_topics
 from operations.forget.request import ErasureRequest
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_checks import TopicDescription
-from pipeline.runtime.kafka.topics import describe_topics
-from pipeline.runtime.settings import Settings, load
+from runtime.clock import Clock
+from runtime.kafka.topic_checks import TopicDescription
+from runtime.kafka.topics import describe_topics
+from runtime.settings import Settings, load
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.tombstones import TombstoneCutoff
 from sinks.storage import open_storage

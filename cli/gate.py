@@ -18,13 +18,13 @@ from operations.gate.answers import EvaluationColumns
 from operations.gate.evaluation import read_evaluation
 from operations.gate.labels import VariationLabels
 from operations.importing.choices import ImportChoices, parse_condition
-from pipeline.flags.directory import load_contracts, read_flag_files
-from pipeline.runtime.settings import load
+from pipeline.flag_files.directory import load_contracts, read_flag_files
 from readout.decide.gate.results import judge
 from readout.format import shortlist
 from readout.observe.release.gate_results import record_result
 from readout.result import GateResult
 from readout.show.terminal import render_gate
+from runtime.settings import load
 from sinks.committing.contract_store import ContractStore, stored_contracts
 from sinks.committing.lineage import open_lake
 from sinks.storage import location_of, open_storage

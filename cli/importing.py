@@ -24,7 +24,7 @@ from operations.importing.choices import (
 )
 from operations.importing.job import ImportDialogue, ImportJob, ImportRequest, ImportResult
 from operations.memory import gc_disabled
-from pipeline.runtime.settings import load
+from runtime.settings import load
 from unit_metrics.files.cells import DateOrder
 
 _MAX_SHOWN_ROWS: Final = 20

@@ -16,8 +16,8 @@ from contracts.flags import Contract, load_contract
 from contracts.metrics.intervals import SummaryStats
 from contracts.metrics.margins import Margin
 from contracts.text.formatting import amount, count_of, in_unit
-from pipeline.flags.directory import read_flag_files
-from pipeline.runtime.settings import load
+from pipeline.flag_files.directory import read_flag_files
+from runtime.settings import load
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -12,8 +12,8 @@ from cli.progress import delayed_progress
 from contracts.durations import HOUR, Duration
 from contracts.errors import SettingsError
 from contracts.times import to_datetime, to_microseconds
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import load
+from runtime.clock import Clock
+from runtime.settings import load
 
 if TYPE_CHECKING:
     from readout.observed import ObservedRelease
@@ -75,11 +75,11 @@ def readout(  # noqa: PLR0913, PLR0917 - options
 
 def _read_lake(flag: str, experiment: str | None, max_age: Duration) -> "ObservedRelease":
     """Read all records, or only the present if a stored comparison is at most `max_age` old."""
-    from operations.readouts.local_flag import local_flag_file  # noqa: PLC0415
-    from operations.readouts.reuse import find_comparison  # noqa: PLC0415
-    from pipeline.runtime.allocator import retain_freed_memory  # noqa: PLC0415
+    from operations.readout_jobs.local_flag import local_flag_file  # noqa: PLC0415
+    from operations.readout_jobs.reuse import find_comparison  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415
     from readout.observe.refresh import refresh_present  # noqa: PLC0415
+    from runtime.allocator import retain_freed_memory  # noqa: PLC0415
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     retain_freed_memory()

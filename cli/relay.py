@@ -20,10 +20,10 @@ from operations.relay.publisher import TopicTally
 from operations.relay.relay import Relay
 from operations.relay.retry import RelayRetry, dismiss_relay_letters, retire_relay
 from operations.relay.sources import RelaySource
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.credential_watch import CredentialWatch
-from pipeline.runtime.logs import configure
-from pipeline.runtime.settings import Settings, load
+from runtime.clock import Clock
+from runtime.kafka.credential_watch import CredentialWatch
+from runtime.logs import configure
+from runtime.settings import Settings, load
 
 if TYPE_CHECKING:
     from operations.relay.trial import SourceTrial

@@ -12,14 +12,8 @@ import typer
 from cli.console import JsonOption, parse_duration_option, print_live, print_result, stop_on_signals
 from contracts.errors import LoginRefused, SettingsError, TlsFailure
 from contracts.text.one_line import safe_text
-from operations.readouts.compute import compute_in_child, refresh_in_child
-from operations.readouts.isolation.processes import ReadoutProcesses
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.credential_watch import CredentialWatch
-from pipeline.runtime.kafka.topic_reader import KafkaReader
-from pipeline.runtime.logs import configure
-from pipeline.runtime.monitor import ProcessMonitor
-from pipeline.runtime.settings import load
+from operations.readout_jobs.compute import compute_in_child, refresh_in_child
+from operations.readout_jobs.isolation.processes import ReadoutProcesses
 from responder.flag_services import SERVICE_NAMES, ServiceName, flag_service
 from responder.flag_services.rollback import FlagService
 from responder.notifications.notifier import Notifier
@@ -30,6 +24,12 @@ from responder.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
 from responder.respond.pipeline_watch import forget_refusal, tell_of_refusal
 from responder.respond.process import ResponderConnections, ResponderProcess
 from responder.rollbacks.signal_feed import publish_copy
+from runtime.clock import Clock
+from runtime.kafka.credential_watch import CredentialWatch
+from runtime.kafka.topic_reader import KafkaReader
+from runtime.logs import configure
+from runtime.monitor import ProcessMonitor
+from runtime.settings import load
 from sinks.committing.lineage import read_lake_id
 from sinks.responder_presence import retire_responders
 from sinks.storage import open_storage

@@ -8,8 +8,8 @@ import typer
 
 from contracts.errors import SettingsError
 from operations.serve import server
-from pipeline.runtime.logs import configure
-from pipeline.runtime.settings import load
+from runtime.logs import configure
+from runtime.settings import load
 
 
 def serve(  # noqa: PLR0913, PLR0917 - the options of one command

@@ -21,8 +21,8 @@ from contracts.text.formatting import count_of, duration
 from contracts.text.one_line import safe_text, shorten
 from contracts.times import format_time, to_microseconds
 from operations.status import PipelineStatus, read_status
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings, load
+from runtime.clock import Clock
+from runtime.settings import Settings, load
 
 _MAX_SIGNALS: Final = 3
 _MAX_FLAGS: Final = 3

@@ -16,9 +16,9 @@ from contracts.times import format_time
 from operations.topics.adoption import AdoptionPlan
 from operations.topics.checks import find_problems
 from operations.topics.cluster import fit_dead_letter_topics, open_adoption, unfit_dead_letter_topics
-from pipeline.flags.in_use import known_flags
-from pipeline.runtime.kafka import topics as cluster
-from pipeline.runtime.settings import Settings, load
+from pipeline.flag_files.in_use import known_flags
+from runtime.kafka import topics as cluster
+from runtime.settings import Settings, load
 from sinks.committing.manifest import Gap
 from sinks.storage import open_storage
 

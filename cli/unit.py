@@ -21,10 +21,10 @@ from cli.console import (
 )
 from cli.progress import delayed_progress
 from contracts.text.one_line import safe_text
-from pipeline.runtime.settings import load
 from readout.format import label, trace_address
 from readout.show.unit_words import first_rejected, headline, metric_value, numbers, timeline
 from readout.unit_result import PathOfUnit, UnitUnderFlag
+from runtime.settings import load
 
 _FIXED_COLUMNS_WIDTH: Final = 48  # the width of a timeline without its details column
 _MIN_DETAILS_WIDTH: Final = 30

@@ -14,9 +14,9 @@ from operations.audit.audit import audit
 from operations.audit.topics import AuditedTopics
 from operations.dead_letters.reading import parse_time_or_age
 from operations.forget.restoring import lost_tombstones, read_copies, read_tombstones
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import KafkaReader
-from pipeline.runtime.settings import Settings, load
+from runtime.clock import Clock
+from runtime.kafka.topic_reader import KafkaReader
+from runtime.settings import Settings, load
 from sinks.storage import open_storage
 
 _START: Final = re.compile(r"(.+):(\d+):(\d+)", re.ASCII)

@@ -7,10 +7,10 @@ import typer
 
 from cli.console import progress_bar
 from contracts.errors import SettingsError
-from pipeline.runtime.allocator import retain_freed_memory
-from pipeline.runtime.logs import configure
-from pipeline.runtime.settings import load
 from pipeline.worker import Worker
+from runtime.allocator import retain_freed_memory
+from runtime.logs import configure
+from runtime.settings import load
 
 
 def worker(

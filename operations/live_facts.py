@@ -20,7 +20,7 @@ from contracts.durations import Duration, Instant
 from contracts.wire.columns import TIMESTAMP
 from pipeline.join.close import close
 from pipeline.join.open_events import CloseInput
-from pipeline.runtime.settings import Settings, load
+from runtime.settings import Settings, load
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.manifest import Manifest
 from sinks.formats.segments import RESIDUE, SEGMENT, SegmentReader, in_memory_segment, open_segment

@@ -10,17 +10,17 @@ from contracts.durations import Instant
 from contracts.flags import ContractBook
 from contracts.records import Record, TopicOffsets
 from contracts.wire.columns import KINDS, Kind
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.reader import PartitionOptions, PartitionReader
 from pipeline.partitions.suppression import SuppressionRules
 from pipeline.read.continuity import initial_topic_state
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.fetch import FetchPart
-from pipeline.runtime.kafka.producer import OutgoingRecord
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
 from pipeline.write.checkpoint import CheckpointWriter, CloseMode, first_manifest
 from pipeline.write.dead_letters import DeadLetterFactory
 from pipeline.write.partition_buffer import PartitionBuffer
+from runtime.clock import Clock
+from runtime.kafka.fetch import FetchPart
+from runtime.kafka.producer import OutgoingRecord
+from runtime.settings import Settings
 from sinks.committing.archives import ranges_by_log, read_ranges
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake

@@ -7,9 +7,9 @@ from typing import Final
 from contracts.durations import DAY, Duration, Instant
 from contracts.text.formatting import duration
 from pipeline.join.watermark import EXPORT_PAUSE
-from pipeline.runtime.settings import Settings
 from pipeline.schedule.triggers import close_interval, first_due
 from pipeline.telemetry.health import overdue_after
+from runtime.settings import Settings
 from sinks.committing.manifest import Manifest
 from sinks.worker_reports import WorkerReport
 

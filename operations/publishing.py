@@ -8,7 +8,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 from contracts.errors import KafkaUnavailable
 from contracts.text.formatting import count_of
-from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
+from runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 
 ANY_PARTITION: Final = -1
 """Let the producer place the record, by its key."""

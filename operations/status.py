@@ -27,19 +27,19 @@ from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_p
 from operations.recent_traffic import SAMPLE_SPAN, RecentTraffic
 from pipeline.checks.preflight import known_start_problems
 from pipeline.checks.retention_watch import TRUST_CLOCK, describe_overdue_deletions, known_shortfalls
-from pipeline.flags.directory import FlagFiles
-from pipeline.flags.in_use import known_flags
-from pipeline.runtime.kafka.relay_progress import (
+from pipeline.flag_files.directory import FlagFiles
+from pipeline.flag_files.in_use import known_flags
+from pipeline.telemetry.health import overdue_after
+from runtime.kafka.relay_progress import (
     RelayProgress,
     SourceProgress,
     check_sources_visible,
     count_relay_dead_letters,
     read_relay_progress,
 )
-from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
-from pipeline.runtime.kafka.topics import await_brokers, first_offsets_between, held_before, lossy_settings, offsets_of
-from pipeline.runtime.settings import Settings
-from pipeline.telemetry.health import overdue_after
+from runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
+from runtime.kafka.topics import await_brokers, first_offsets_between, held_before, lossy_settings, offsets_of
+from runtime.settings import Settings
 from signals.responses import RollbackReader, RollbackRecord
 from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
 from signals.store import SignalStore

@@ -3,7 +3,7 @@
 Start at `worker.py`. A record takes these steps:
 
 1. `read.consumer` receives whole fetches through Faust, and `partitions.intake` unpacks them.
-2. `decode.decoder` validates events in bulk, and `decode.validator` explains why a record is invalid.
+2. `validate.decoder` validates events in bulk, and `validate.validator` explains why a record is invalid.
    `partitions.reader` buffers valid events until the next checkpoint.
 3. In one checkpoint per `EVIDENCE_CLOSE_INTERVAL`, `join.close` joins the windows that have ended. `join.copy_barrier`
    holds a close back while other partitions may have misplaced records for it.

@@ -17,7 +17,7 @@ import pytest
 
 from contracts.errors import KafkaUnavailable
 from operations.demo.broker import embedded_broker
-from pipeline.runtime.settings import PREFIX, Settings
+from runtime.settings import PREFIX, Settings
 from tests.support import ROOT
 from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
 from tests.support.kafka.own_topics import delete_own_topics, new_suffix
@@ -35,7 +35,7 @@ LONG_FILES = (
     "tests/operations/audit/test_verify.py",
     "tests/operations/dev/test_tutorial.py",
     "tests/responder/release/test_whole_releases.py",
-    "tests/operations/table_export/test_histories.py",
+    "tests/export/test_histories.py",
     "tests/operations/topics/test_random_changes.py",
     "tests/readout/test_on_dask.py",
     "tests/readout/test_slices.py",

@@ -14,7 +14,7 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from evidence_client import KafkaPublisher
 from evidence_client.events import Message as ClientMessage
 from operations.publishing import SyntheticMessage, publish
-from pipeline.runtime.kafka.producer import OutgoingRecord, RetryingProducer
+from runtime.kafka.producer import OutgoingRecord, RetryingProducer
 from tests.support.kafka.mock_brokers import mock_brokers
 
 TOPIC: Final = "exposures"

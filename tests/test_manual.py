@@ -11,9 +11,9 @@ import yaml
 
 from contracts.durations import parse_duration
 from contracts.flags import load_contract
-from pipeline.runtime.settings import Settings
 from readout.show.release_words import TITLES
 from readout.show.web.manual import manual_page, manual_pages
+from runtime.settings import Settings
 from tests.support.commands_page import commands_page
 from tests.support.pages import ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
 from tests.support.readout.answer_lake import flag_file, write_lake

@@ -14,10 +14,10 @@ from compose_spec import PyCompose
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from export.process import PORT as EXPORT_PORT
 from hatch_build import FURTHER_PAGES, PACKAGES
 from operations.relay.metrics import PORT
-from operations.table_export.process import PORT as EXPORT_PORT
-from pipeline.runtime.settings import PREFIX, describe_settings
+from runtime.settings import PREFIX, describe_settings
 from tests.support.installation import pins
 from tests.support.readout.dask_cluster import parse_dask_command
 

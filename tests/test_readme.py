@@ -21,8 +21,8 @@ from evidence_pipeline import open_lake
 from examples.rollback_loop.model_server import model_server
 from operations.demo.broker import embedded_broker
 from operations.dev.starter import StarterFlag
-from pipeline.runtime.settings import Settings
 from responder.release.approvals import new_step
+from runtime.settings import Settings
 from tests.support.client.topics import Topics
 from tests.support.commands import running
 from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
@@ -210,11 +210,13 @@ def test_pages_that_the_product_names_exist() -> None:
         "contracts",
         "deploy",
         "examples",
+        "export",
         "monitoring",
         "operations",
         "pipeline",
         "readout",
         "responder",
+        "runtime",
         "signals",
         "sinks",
         "unit_metrics",

@@ -208,8 +208,8 @@ def test_loggers_keep_their_names_and_levels(python):
 import logging, sys
 from evidence_pipeline.pipeline import worker
 from evidence_pipeline.pipeline.read import consumer
-from evidence_pipeline.pipeline.runtime.logs import configure
-from evidence_pipeline.pipeline.runtime.settings import Settings
+from evidence_pipeline.runtime.logs import configure
+from evidence_pipeline.runtime.settings import Settings
 sys.stderr = sys.stdout
 configure(Settings(log_format="json"))
 logging.getLogger(consumer.__name__).info("routine detail")

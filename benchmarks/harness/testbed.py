@@ -17,7 +17,7 @@ from benchmarks.harness.watched import BLOCKED, readings
 from benchmarks.workloads.stream import Stream
 from contracts.wire.columns import KINDS
 from operations.publishing import SyntheticMessage, publish
-from pipeline.runtime.settings import PREFIX
+from runtime.settings import PREFIX
 from tests.support.commands import run
 from tests.support.kafka.brokers import ApacheKafka, kafka_jars
 

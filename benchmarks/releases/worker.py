@@ -11,7 +11,7 @@ from contracts.flags import Contract, ContractBook
 from contracts.records import Record
 from contracts.wire.columns import KINDS
 from operations import local_worker
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
 

@@ -21,16 +21,16 @@ import pyarrow as pa
 from benchmarks.workloads.first_release import flag_file
 from contracts.durations import HOUR
 from contracts.flags import Contract, load_contract
-from operations.table_export.destination.table import write_file
-from operations.table_export.index.hash_store import HashStore
-from operations.table_export.index.links import find_links
-from operations.table_export.index.recent_subjects import RecentSubjects
-from operations.table_export.index.record_hashes import HOURS_PER_DAY, Hasher, Records, SubjectKind
-from operations.table_export.rows.call_reader import CallReader
-from operations.table_export.rows.call_tables import call_tables
-from operations.table_export.rows.hour_rows import divide_by_hour
-from operations.table_export.rows.request_rules import Reports, Trait, read_rules
-from operations.table_export.specs import EVENTS
+from export.destination.table import write_file
+from export.index.hash_store import HashStore
+from export.index.links import find_links
+from export.index.recent_subjects import RecentSubjects
+from export.index.record_hashes import HOURS_PER_DAY, Hasher, Records, SubjectKind
+from export.rows.call_reader import CallReader
+from export.rows.call_tables import call_tables
+from export.rows.hour_rows import divide_by_hour
+from export.rows.request_rules import Reports, Trait, read_rules
+from export.specs import EVENTS
 from sinks.formats.parquet import ROW_GROUP_ROWS
 
 _DAY: Final = 20_000

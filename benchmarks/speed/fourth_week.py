@@ -18,7 +18,7 @@ from benchmarks.harness.testbed import run_evidence, running, start_testbed
 from benchmarks.speed.third_day import Visits
 from benchmarks.workloads.first_release import FLAG_KEY, begin_test, flag_file
 from contracts.durations import SECOND
-from operations.readouts.stored import MIN_STORED_COST, read_stored
+from operations.readout_jobs.stored import MIN_STORED_COST, read_stored
 from sinks.storage import open_storage
 from tests.support.waiting import until
 

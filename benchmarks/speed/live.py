@@ -24,7 +24,7 @@ from benchmarks.workloads.chat import NO_EVENTS, SPELLINGS, call, guardrail
 from benchmarks.workloads.first_release import begin_test, flag_file, request
 from contracts.wire.columns import KINDS
 from operations.publishing import SyntheticMessage
-from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
+from runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from signals.signal import SIGNALS_TOPIC
 from tests.support.commands import run
 

@@ -21,7 +21,7 @@ from benchmarks.harness.testbed import Run, Testbed, child_of, cpu_seconds, run_
 from benchmarks.speed.third_day import Visits
 from benchmarks.workloads.first_release import FLAG_KEY, MODELS, flag_file
 from benchmarks.workloads.stream import PLAIN, VARIATIONS, Stream
-from pipeline.runtime.clock import Clock
+from runtime.clock import Clock
 from sinks.health_reader import HealthReader
 from sinks.storage import open_storage
 from tests.support.lake.object_stores import Minio, minio_server

@@ -16,7 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.harness.testbed import ROOT, Testbed, Usage, start_testbed
 from benchmarks.workloads.stream import EXAMPLE, PLAIN, Stream
-from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
+from runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 
 SOURCE: Final = (ROOT / "examples" / "sources" / "segment.yaml").read_text(encoding="utf-8")
 PROGRAMS: Final = ("evidence relay", "plain consumer with pydantic", "the same, validating only")

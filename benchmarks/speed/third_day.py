@@ -25,7 +25,7 @@ from benchmarks.harness.testbed import child_of, cpu_seconds, run_evidence, runn
 from benchmarks.workloads.first_release import FLAG_KEY, MODELS, begin_test, flag_file
 from benchmarks.workloads.stream import VARIATIONS
 from contracts.wire.columns import KINDS
-from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
+from runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
 

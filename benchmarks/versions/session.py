@@ -21,7 +21,7 @@ from benchmarks.versions.installation import Installation
 from contracts.wire.columns import KINDS
 from operations.demo.broker import embedded_broker
 from operations.publishing import SyntheticMessage, publish
-from pipeline.runtime.settings import PREFIX
+from runtime.settings import PREFIX
 
 _TIMEOUT_S: Final = 600
 _LOCAL_ADDRESS: Final = re.compile(r"(localhost|127\.0\.0\.1):\d+")

@@ -24,8 +24,8 @@ from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Split
 from contracts.wire.columns import KINDS
 from operations.publishing import SyntheticMessage, publish
-from pipeline.runtime.clock import Clock
 from responder.release.approvals import new_step
+from runtime.clock import Clock
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests, open_lake
 from sinks.maintenance.compaction import TableCompactor

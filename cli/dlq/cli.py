@@ -31,11 +31,11 @@ from operations.dead_letters.reading import (
 from operations.dead_letters.settled import SettledLetters
 from operations.forget.records import ForgottenRecords, record_of
 from operations.memory import rare_gc
-from pipeline.flags.in_use import known_flags
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicReader
-from pipeline.runtime.kafka.topics import offsets_since
-from pipeline.runtime.settings import Settings, load
+from pipeline.flag_files.in_use import known_flags
+from runtime.clock import Clock
+from runtime.kafka.topic_reader import KafkaReader, TopicReader
+from runtime.kafka.topics import offsets_since
+from runtime.settings import Settings, load
 from sinks.replay_ledger import ReplayLedger, read_history
 from sinks.storage import open_storage
 from sinks.waivers import Waiver, write_waiver

@@ -21,9 +21,9 @@ from contracts.text.one_line import safe_text
 from contracts.times import format_time, to_datetime
 from operations.dead_letters.reading import parse_time_or_age
 from operations.live_facts import create_live_facts
-from pipeline.runtime.allocator import retain_freed_memory
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings, load
+from runtime.allocator import retain_freed_memory
+from runtime.clock import Clock
+from runtime.settings import Settings, load
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.read_only import check_read_only, lock_settings
 from unit_metrics.lake.retries import CompactionRetries
@@ -122,7 +122,7 @@ def _run_once(  # noqa: PLR0913, PLR0917 - the options of `run_query`
             for problem in table_errors(connection):
                 typer.echo(f"evidence: {safe_text(problem)}; metrics that read it are NULL", err=True)
         except duckdb.CatalogException as error:
-            from operations.table_export.views import TABLE_NAMES  # noqa: PLC0415 - loads the readout
+            from export.views import TABLE_NAMES  # noqa: PLC0415 - loads the readout
 
             names = ", ".join(sorted(TABLE_NAMES.union(name for (name,) in connection.sql("SHOW TABLES").fetchall())))
             raise EvidenceError(f"{translate_query_error(settings.lake, error)}; there are: {names}") from None
@@ -136,7 +136,7 @@ def _bind(connection: duckdb.DuckDBPyConnection, lake: str, sql: str, since: Ins
         try:
             return connection.sql(sql)
         except duckdb.CatalogException as error:
-            from operations.table_export.views import TABLE_NAMES, create_table_view  # noqa: PLC0415 - loads the readout
+            from export.views import TABLE_NAMES, create_table_view  # noqa: PLC0415 - loads the readout
 
             missing = _MISSING_TABLE.search(str(error))
             name = missing[1].lower() if missing else ""

@@ -18,8 +18,7 @@ from contracts.releases.plan import Milestone
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
 from contracts.text.one_line import safe_text
-from operations.readouts.compute import recent_readout
-from pipeline.runtime.settings import load
+from operations.readout_jobs.compute import recent_readout
 from readout.observe.release.step_readouts import read_release_readouts
 from readout.result import FullReadout
 from readout.show import evidence_words
@@ -27,6 +26,7 @@ from readout.show import release_words as words
 from readout.show.live_words import comparison_time
 from responder.release.desk import ReleaseDesk
 from responder.release.waiting import WaitAnswer, answer_from_log, answer_from_readout
+from runtime.settings import load
 
 _EXIT_CODES: Final = {"reached": 0, "stopped": 5, "needs_person": 6, "not_yet": 7}
 _RELEASES_IN_FULL: Final = 3

@@ -12,9 +12,8 @@ from cli.progress import delayed_progress
 from contracts.errors import SettingsError
 from contracts.flags import Contract
 from contracts.releases.planned_flags import PlannedFlag
-from operations.readouts.compute import compute_readout, recent_readout
-from pipeline.flags.directory import read_flag_files
-from pipeline.runtime.settings import load
+from operations.readout_jobs.compute import compute_readout, recent_readout
+from pipeline.flag_files.directory import read_flag_files
 from readout.release_result import ReleaseProgress
 from readout.result import BaseReadout
 from readout.show.live_words import comparison_time
@@ -22,6 +21,7 @@ from responder.release.approvals import (
     StepNotPossible,
 )
 from responder.release.desk import ReleaseDesk
+from runtime.settings import load
 from sinks.storage import open_storage
 
 FlagArgument = Annotated[str, typer.Argument(help="The key of the flag.")]
@@ -51,7 +51,7 @@ def read_release(desk: ReleaseDesk, freshness: Freshness = "valid") -> tuple[Pla
 
 def readout_at_hand(flag_key: str) -> BaseReadout | None:
     """Return a readout if that takes seconds: a valid stored comparison as it is, or a small flag's new readout."""
-    from operations.readouts.reuse import find_comparison, is_quick  # noqa: PLC0415 - loads DuckDB
+    from operations.readout_jobs.reuse import find_comparison, is_quick  # noqa: PLC0415 - loads DuckDB
     from readout.decide.readout import readout  # noqa: PLC0415
 
     settings = load()

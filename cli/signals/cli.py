@@ -18,11 +18,11 @@ from contracts.flags import Contract
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from operations.dead_letters.reading import parse_time_or_age
-from pipeline.flags.directory import read_flag_files
-from pipeline.flags.in_use import with_steps
-from pipeline.runtime.allocator import retain_freed_memory
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import load
+from pipeline.flag_files.directory import read_flag_files
+from pipeline.flag_files.in_use import with_steps
+from runtime.allocator import retain_freed_memory
+from runtime.clock import Clock
+from runtime.settings import load
 from signals.backtest import backtest as backtested
 from signals.backtest import latest_contract, read_history, with_usual_past
 from signals.explanation import explain_incident

@@ -55,8 +55,8 @@ EVENT: Final = pa.schema(
         pa.field("headers", pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))),
         pa.field("trace_id", pa.string()),
         pa.field("cancelled", pa.bool_()),  # exposures
-        # The signed CRC-32 of `value`; `pipeline/decode/identity.py` has the exceptions. For events without an ID, the
-        # checksum and the event time identify duplicates.
+        # The signed CRC-32 of `value`; `pipeline/validate/identity.py` has the exceptions. For events without an ID,
+        # the checksum and the event time identify duplicates.
         pa.field("checksum", pa.int32()),
         # Where the event was read, if it was carried over from an earlier generation; null for other events.
         pa.field("origin_generation", pa.int32()),

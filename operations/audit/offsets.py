@@ -14,7 +14,7 @@ from contracts.wire.columns import EVENT, plain_schema
 from operations.audit.events import AuditedEvent
 from operations.audit.report import AuditReport
 from operations.audit.scratch import ScratchTables
-from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats.tables import TABLES, UNIT_EVENTS
 

@@ -22,8 +22,8 @@ from operations.audit.offsets import ReroutedRecords
 from operations.audit.report import TOPIC_CHECKS, AuditReport
 from operations.audit.scope import AuditScope
 from operations.audit.scratch import ScratchTables
-from pipeline.decode.decoder import BatchDecoder
-from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from pipeline.validate.decoder import BatchDecoder
+from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.manifest import Manifest, PartitionLog, TopicState
 
 _ANY_SIZE: Final = 2**62  # bytes; the audit ignores the size limit, which depends on the worker's settings

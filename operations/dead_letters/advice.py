@@ -28,10 +28,10 @@ from contracts.wire.spellings import is_same_field
 from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.decisions import possible_shifts, replay_headers
 from operations.dead_letters.exposures import ExposureGap
-from pipeline.decode.shapes import MAX_SHAPES, read_shape
-from pipeline.decode.validator import RecordValidator, extract_names
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
+from pipeline.validate.shapes import MAX_SHAPES, read_shape
+from pipeline.validate.validator import RecordValidator, extract_names
+from runtime.clock import Clock
+from runtime.settings import Settings
 
 _MAX_CORRECTIONS: Final = 4  # in one command
 _MAX_ALTERNATIVES: Final = 4

@@ -24,7 +24,7 @@ from contracts.times import format_time, parse_time
 from contracts.wire.columns import Kind
 from contracts.wire.forms import standardize
 from contracts.wire.spellings import canonical_field
-from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, open_envelope
+from pipeline.validate.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, open_envelope
 
 _EVENT_FIELDS: Final = {str(info.alias) for model in MODELS.values() for info in model.model_fields.values()}
 _ENVELOPE_HEADERS: Final = ("ce_", "content-type")  # CloudEvents prefixes; a corrected record has no envelope

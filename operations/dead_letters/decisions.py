@@ -32,10 +32,10 @@ from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection
 from operations.dead_letters.reading import letter_kinds
 from operations.dead_letters.settled import SettledLetters
 from operations.forget.records import ForgottenRecords, record_of
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.suppression import SuppressionRules
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
 from readout.observe.data_quality.orphans import POSITION_BLOCKS
+from runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
 from sinks.formats.positions import POSITION_COLUMNS

@@ -10,8 +10,8 @@ from contracts.errors import SettingsError, TopicsUnfit
 from contracts.times import parse_time
 from contracts.wire.columns import KINDS, Kind
 from contracts.wire.positions import PositionSet, parse_position
-from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
-from pipeline.runtime.settings import Settings
+from runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
 

@@ -12,8 +12,8 @@ from operations.dead_letters.decisions import (
     replay_headers,
 )
 from operations.dead_letters.summary import ReplaySummary
-from pipeline.runtime.kafka.producer import OutgoingRecord, RetryingProducer
-from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from runtime.kafka.producer import OutgoingRecord, RetryingProducer
+from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.replay_ledger import EndOffsets, ReplayLedger
 
 _MAX_BATCH_LETTERS: Final = 10_000  # each batch takes two writes to the ledger

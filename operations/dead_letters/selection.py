@@ -10,8 +10,8 @@ from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from contracts.wire.positions import PositionSet
 from operations.dead_letters.lake_letters import LakeLetters
 from operations.dead_letters.reading import DeadLetterFilter, former_topics, read_letters
-from pipeline.runtime.kafka.topic_reader import TopicReader
-from pipeline.runtime.settings import Settings
+from runtime.kafka.topic_reader import TopicReader
+from runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.replay_ledger import replayed_into
 from sinks.snapshot import known_flag_keys

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from contracts.dead_letters import DeadLetter, named_position
 from contracts.durations import MINUTE, Instant
 from contracts.wire.positions import Position, PositionSet
-from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 
 _CLOCK_TOLERANCE: Final = 10 * MINUTE
 

@@ -19,11 +19,11 @@ from operations.dead_letters.reading import letter_kinds
 from operations.dead_letters.replay import find_replayed, replay_letters
 from operations.dead_letters.sent_back import SentBackLetters
 from operations.dead_letters.summary import ReplaySummary
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.producer import RetryingProducer
-from pipeline.runtime.kafka.topic_reader import TopicReader
-from pipeline.runtime.kafka.topics import offsets_since
-from pipeline.runtime.settings import Settings
+from runtime.clock import Clock
+from runtime.kafka.producer import RetryingProducer
+from runtime.kafka.topic_reader import TopicReader
+from runtime.kafka.topics import offsets_since
+from runtime.settings import Settings
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import PartitionLog
 from sinks.maintenance.forgetting import UnitRemover

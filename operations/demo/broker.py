@@ -17,7 +17,7 @@ from typing import Final
 
 from contracts.errors import KafkaUnavailable
 from operations.child_processes import child_process
-from pipeline.runtime.kafka.topics import EMBEDDED_CLUSTER_ID, await_brokers
+from runtime.kafka.topics import EMBEDDED_CLUSTER_ID, await_brokers
 from sinks.extras import install_hint
 
 _START_TIMEOUT_S: Final = 60.0  # the broker starts in 0.1 s, but may take much longer on a busy machine

@@ -30,9 +30,9 @@ from operations.demo.planted import PlantedTraffic, generate_traffic
 from operations.demo.ramp import INTERNAL, RAMP, TEST, with_ramp
 from operations.demo.report import DETAILS_FILE, PAGE_FILE, DemoReport, compare_with_planted, detail_lines
 from operations.publishing import SyntheticMessage, publish
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka import topics
-from pipeline.runtime.settings import PREFIX, Settings
+from runtime.clock import Clock
+from runtime.kafka import topics
+from runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
 
@@ -123,8 +123,8 @@ def _flag_file(home: Path, now_us: Instant, share: float) -> Contract:
 
 def _show_results(report: DemoReport, home: Path, flag_key: str, now: datetime) -> None:
     """Print the summary, and write the details of the report, the page of the readout and the tables."""
+    from export.export import TableExport  # noqa: PLC0415
     from operations.demo.screen import TABLES_FOLDER, show_decision, show_pipeline  # noqa: PLC0415
-    from operations.table_export.export import TableExport  # noqa: PLC0415
     from readout.decide.readout import readout  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415
     from readout.show.web.page import page  # noqa: PLC0415 - `evidence traffic` does not need it

@@ -12,9 +12,9 @@ from contracts.flags import Contract
 from contracts.wire.columns import KINDS
 from operations.demo.traffic import HarmName, LiveTraffic, PlantedHarm
 from operations.publishing import SyntheticMessage, publish
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topics import topic_offsets
-from pipeline.runtime.settings import Settings
+from runtime.clock import Clock
+from runtime.kafka.topics import topic_offsets
+from runtime.settings import Settings
 
 
 def run_traffic(  # noqa: PLR0913  # the options of one command

@@ -12,9 +12,9 @@ from contracts.records import Record
 from contracts.text.formatting import count_of, noun_for
 from contracts.times import to_microseconds
 from contracts.wire.columns import Kind
-from pipeline.decode.decoder import BatchDecoder
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
 from readout.format import join_names
+from runtime.settings import Settings
 
 _FIXES: Final[Mapping[str, str]] = {
     "unknown_flag": "Correct flagKey, or add a flag file with evidence init.",

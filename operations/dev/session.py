@@ -29,13 +29,13 @@ from operations.dev.event_log import EventLog
 from operations.dev.sample_release import SampleRelease
 from operations.dev.starter import StarterFlag
 from operations.publishing import publish
-from pipeline.flags.directory import read_flag_files
-from pipeline.flags.in_use import read_released
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.ranges import BATCH, WAIT_S, new_consumer
-from pipeline.runtime.kafka.topics import create_topics
-from pipeline.runtime.settings import PREFIX, Settings
+from pipeline.flag_files.directory import read_flag_files
+from pipeline.flag_files.in_use import read_released
 from readout.show.web.site import flag_link
+from runtime.clock import Clock
+from runtime.kafka.ranges import BATCH, WAIT_S, new_consumer
+from runtime.kafka.topics import create_topics
+from runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage

@@ -18,7 +18,7 @@ from contracts.flag_files.checklist import GROSS_HARM_RULE, UNANSWERED_RULE
 from contracts.flags import Contract, load_contract
 from contracts.releases.plan import ReleaseGoal
 from operations.new_flag_file import AS_GOOD_MARGIN, format_flag_file, quality_rule, save_flag_file
-from pipeline.flags.directory import read_flag_files
+from pipeline.flag_files.directory import read_flag_files
 
 Language = Literal["python", "typescript"]
 ComparedPart = Literal["models", "prompts"]

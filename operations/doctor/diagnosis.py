@@ -33,11 +33,11 @@ from operations.doctor.variations import check_early_traffic, check_variations
 from operations.forget.records import ForgottenRecords
 from operations.memory import gc_disabled
 from pipeline.checks.retention_watch import known_shortfalls
-from pipeline.flags.in_use import known_flags
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import KafkaReader
-from pipeline.runtime.kafka.topics import lossy_settings, offsets_since
-from pipeline.runtime.settings import Settings
+from pipeline.flag_files.in_use import known_flags
+from runtime.clock import Clock
+from runtime.kafka.topic_reader import KafkaReader
+from runtime.kafka.topics import lossy_settings, offsets_since
+from runtime.settings import Settings
 from sinks.storage import Storage, open_storage
 from unit_metrics.history.retention_needs import RetentionShortfall
 

@@ -22,12 +22,12 @@ from contracts.wire.columns import EVENT, KINDS, Kind
 from contracts.wire.forms import OddField
 from contracts.wire.positions import parse_position
 from operations.forget.records import ForgottenRecords
-from pipeline.decode.decoder import BatchDecoder
-from pipeline.decode.validator import extract_fields, extract_names
 from pipeline.join.preview import preview_join
-from pipeline.runtime.kafka.topic_checks import TopicProblem
-from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
+from pipeline.validate.validator import extract_fields, extract_names
+from runtime.kafka.topic_checks import TopicProblem
+from runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.formats.arrays import id_lookup
 from sinks.replay_ledger import settled_positions

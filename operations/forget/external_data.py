@@ -11,14 +11,14 @@ from contracts.errors import KafkaError, NotPermitted
 from contracts.flags import Metric
 from contracts.records import TopicOffsets
 from contracts.text.formatting import duration
-from operations.relay.sources import source_texts
+from operations.source_directory import source_texts
 from operations.source_files.fields import check_sources
 from operations.status import partition_states
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.relay_progress import read_relay_progress
-from pipeline.runtime.kafka.topic_checks import TopicDescription
-from pipeline.runtime.kafka.topics import await_brokers, topic_offsets
-from pipeline.runtime.settings import Settings
+from runtime.clock import Clock
+from runtime.kafka.relay_progress import read_relay_progress
+from runtime.kafka.topic_checks import TopicDescription
+from runtime.kafka.topics import await_brokers, topic_offsets
+from runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.exports import TablesExport, read_exports

@@ -7,7 +7,7 @@ from pydantic_core import from_json
 from contracts.dead_letters import DeadLetter
 from contracts.records import Record, strip_registry_framing
 from contracts.times import record_time
-from pipeline.decode.validator import extract_names
+from pipeline.validate.validator import extract_names
 from sinks.committing.lineage import LAKE_FILE, read_lake_id
 from sinks.maintenance.mentions import possible_ids
 from sinks.maintenance.tombstones import TombstoneStore, any_case_id, attribute_id

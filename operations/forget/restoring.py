@@ -14,10 +14,10 @@ import pyarrow as pa
 from contracts.errors import KafkaError
 from operations.forget.subjects import partition_rows, units_in_any_case
 from operations.publishing import SyntheticMessage, publish
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import KafkaReader
-from pipeline.runtime.kafka.topics import await_brokers, create_permanent_topic, topic_exists
-from pipeline.runtime.settings import Settings
+from runtime.clock import Clock
+from runtime.kafka.topic_reader import KafkaReader
+from runtime.kafka.topics import await_brokers, create_permanent_topic, topic_exists
+from runtime.settings import Settings
 from sinks.committing.lineage import lineages, read_lake_id
 from sinks.formats.arrays import as_array
 from sinks.maintenance.mentions import MentionEraser, possible_ids

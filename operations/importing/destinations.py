@@ -18,12 +18,12 @@ from contracts.wire.columns import KINDS, Kind
 from operations.importing.spool import EventSpool, ImportOverlap
 from operations.local_worker import LocalWorker
 from operations.publishing import SyntheticMessage, publish
-from pipeline.decode.decoder import BatchDecoder
-from pipeline.flags.in_use import FlagsInUse
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import KafkaReader, OffsetSpan
-from pipeline.runtime.kafka.topics import create_topics, describe_topics
-from pipeline.runtime.settings import Settings
+from pipeline.flag_files.in_use import FlagsInUse
+from pipeline.validate.decoder import BatchDecoder
+from runtime.clock import Clock
+from runtime.kafka.topic_reader import KafkaReader, OffsetSpan
+from runtime.kafka.topics import create_topics, describe_topics
+from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import LAKE_FILE, newest_manifests
 from sinks.query_streams import stream_batches
@@ -33,7 +33,7 @@ from unit_metrics.lake.connection import translated_errors
 from unit_metrics.views import connect
 
 if TYPE_CHECKING:
-    from pipeline.runtime.kafka.producer import OutgoingRecord
+    from runtime.kafka.producer import OutgoingRecord
 
 EventBatches = Iterable[tuple[Kind, pa.RecordBatch]]
 """Batches of one kind of event, with the columns file, line, unit_id and value."""

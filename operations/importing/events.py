@@ -28,7 +28,7 @@ from operations.importing.starter import FieldProfile, FlagProfile
 from operations.source_files.conversions import as_text
 from operations.source_files.mapping import SourceMapping, mark_unreadable
 from operations.source_files.record_paths import Fields
-from pipeline.decode.validator import extract_names
+from pipeline.validate.validator import extract_names
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects
 from unit_metrics.files.listing import DataFile

@@ -15,7 +15,7 @@ from operations.importing.spool import EventSpool, SkippedRow
 from operations.source_files.fields import read_source_file
 from operations.source_files.mapping import SourceMapping
 from operations.source_files.record_paths import Fields
-from pipeline.flags.directory import read_flag_texts
+from pipeline.flag_files.directory import read_flag_texts
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects
 from unit_metrics.files.listing import DataFile

@@ -27,8 +27,8 @@ from operations.importing.inputs import ImportInputs
 from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
 from operations.importing.spool import EventSpool, ImportOverlap, SkippedRow, SpooledEvent
 from operations.importing.starter import ask_about_new_events, generate_starter, has_guesses, save_starter
-from pipeline.flags.directory import load_contracts
-from pipeline.runtime.settings import Settings
+from pipeline.flag_files.directory import load_contracts
+from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import
 from sinks.storage import open_storage

@@ -17,9 +17,9 @@ from contracts.durations import Instant
 from contracts.wire.columns import KINDS, Kind
 from contracts.wire.markers import DELETED_MARKER, MOVED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
 from operations.source_files.mapping import MappedEvent
-from pipeline.runtime.kafka.ranges import read_ranges
-from pipeline.runtime.kafka.topics import offsets_since, topic_offsets
-from pipeline.runtime.settings import Settings
+from runtime.kafka.ranges import read_ranges
+from runtime.kafka.topics import offsets_since, topic_offsets
+from runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from operations.relay.connect import with_logical_types
 from operations.relay.framing import UnreadableRecord, refuse_other_framings, split_frame, with_schema_id
 from operations.source_files.fields import Format
 from operations.source_files.record_paths import Fields, elements_of
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.extras import install_hint
 
 if TYPE_CHECKING:

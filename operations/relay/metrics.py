@@ -7,9 +7,9 @@ from typing import Final
 
 from contracts.durations import SECOND
 from operations.relay.relay import Relay
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.monitor import ProcessMonitor, PrometheusMetric, PrometheusSample
-from pipeline.runtime.settings import Settings
+from runtime.clock import Clock
+from runtime.monitor import ProcessMonitor, PrometheusMetric, PrometheusSample
+from runtime.settings import Settings
 
 PORT: Final = 6065
 """The default for `EVIDENCE_WEB_PORT`. It differs from the worker's port, so that both can run on one host."""

@@ -17,11 +17,11 @@ from contracts.wire.columns import KINDS, Kind
 from operations.relay.corrections import SOURCE_HEADER, RetryCorrections
 from operations.relay.sources import record_id
 from operations.source_files.mapping import MappedEvent, MappedRecord, mark_unreadable
-from pipeline.runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS
-from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic
-from pipeline.runtime.kafka.topics import TIMEOUT_S, await_fault, offsets_of
-from pipeline.runtime.logs import CLIENT_LOG
-from pipeline.runtime.settings import Settings
+from runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS
+from runtime.kafka.relay_progress import relay_dead_letter_topic
+from runtime.kafka.topics import TIMEOUT_S, await_fault, offsets_of
+from runtime.logs import CLIENT_LOG
+from runtime.settings import Settings
 from sinks.relay_losses import LostEvent, RelayLetter
 
 log = logging.getLogger(__name__)

@@ -20,7 +20,7 @@ from operations.relay.avro import avro_reader
 from operations.relay.framing import RecordPart, UnreadableRecord, split_frame
 from operations.relay.protobuf import protobuf_reader
 from operations.source_files.fields import Format
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 
 RETRY_S: Final = 2.0
 """The pause between requests to a failing registry."""

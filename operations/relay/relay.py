@@ -28,14 +28,15 @@ from contracts.wire.markers import DELETED_MARKER
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import ReadRecord, RelayPublisher, TopicTally
 from operations.relay.source_ends import SourceEnds, TopicEnds
-from operations.relay.sources import load_sources, no_sources_error, source_texts
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.end_marks import EndMarks
-from pipeline.runtime.kafka.group_offsets import CommittedOffset, committed_offsets
-from pipeline.runtime.kafka.ranges import BATCH, END_OF_PARTITION, WAIT_S, PartitionKey, new_consumer
-from pipeline.runtime.kafka.relay_progress import RelayMark, oldest_mark, read_mark, relay_group
-from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
-from pipeline.runtime.settings import Settings
+from operations.relay.sources import load_sources, no_sources_error
+from operations.source_directory import source_texts
+from runtime.clock import Clock
+from runtime.end_marks import EndMarks
+from runtime.kafka.group_offsets import CommittedOffset, committed_offsets
+from runtime.kafka.ranges import BATCH, END_OF_PARTITION, WAIT_S, PartitionKey, new_consumer
+from runtime.kafka.relay_progress import RelayMark, oldest_mark, read_mark, relay_group
+from runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
+from runtime.settings import Settings
 from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)

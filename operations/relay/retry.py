@@ -16,11 +16,13 @@ from contracts.errors import KafkaError, NotPermitted
 from operations.relay.corrections import RetryCorrections
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import RelayPublisher
-from operations.relay.sources import load_sources, no_sources_error, source_texts
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.ranges import PartitionKey, new_consumer, read_ranges
-from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic, relay_group, retry_group
-from pipeline.runtime.kafka.topics import (
+from operations.relay.sources import load_sources, no_sources_error
+from operations.source_directory import source_texts
+from pipeline.telemetry.relay_loss_recorder import read_letters, waiting_offsets
+from runtime.clock import Clock
+from runtime.kafka.ranges import PartitionKey, new_consumer, read_ranges
+from runtime.kafka.relay_progress import relay_dead_letter_topic, relay_group, retry_group
+from runtime.kafka.topics import (
     TIMEOUT_S,
     await_brokers,
     await_fault,
@@ -28,8 +30,7 @@ from pipeline.runtime.kafka.topics import (
     offsets_since,
     topic_offsets,
 )
-from pipeline.runtime.settings import Settings
-from pipeline.telemetry.relay_loss_recorder import read_letters, waiting_offsets
+from runtime.settings import Settings
 from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)

@@ -15,8 +15,8 @@ from contracts.durations import Instant
 from contracts.errors import KafkaError
 from contracts.records import TopicOffsets
 from operations.retrying import repeat_in_background
-from pipeline.runtime.kafka.topics import await_brokers, offsets_of
-from pipeline.runtime.settings import Settings
+from runtime.kafka.topics import await_brokers, offsets_of
+from runtime.settings import Settings
 
 
 class TopicEnds(NamedTuple):

@@ -13,8 +13,7 @@ from operations.relay.framing import UnreadableRecord
 from operations.source_files.fields import SourceFile, Texts, check_sources
 from operations.source_files.mapping import MappedRecord, SourceMapping
 from operations.source_files.record_paths import Fields
-from pipeline.flags.directory import read_flag_texts
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 
@@ -93,11 +92,6 @@ def with_envelope(record: Any, message: Message, key: object) -> Fields:  # noqa
     """Return the record with its key at the path `$key`, and its headers below `$headers`."""
     headers = {name: printable(value) for name, value in message.headers() or ()}
     return ChainMap({"$key": key, "$headers": headers or None}, record)
-
-
-def source_texts(settings: Settings) -> Texts:
-    """Return the files in `EVIDENCE_SOURCES`; none if there is no such directory."""
-    return read_flag_texts([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
 
 
 class LoadedSources(NamedTuple):

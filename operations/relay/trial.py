@@ -24,17 +24,18 @@ from operations.relay.connect import is_row_change
 from operations.relay.formats import SourceDecoders
 from operations.relay.framing import UnreadableRecord
 from operations.relay.publisher import encode_event
-from operations.relay.sources import RelaySource, load_sources, no_sources_error, source_texts, with_envelope
+from operations.relay.sources import RelaySource, load_sources, no_sources_error, with_envelope
+from operations.source_directory import source_texts
 from operations.source_files.fields import EventEntry, Format, paths_of
 from operations.source_files.mapping import MappedEvent, mark_unreadable
 from operations.source_files.record_paths import Fields, elements_of, list_paths, make_finder
-from pipeline.decode.validator import RecordValidator
-from pipeline.flags.directory import read_flag_files
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.ranges import read_ranges
-from pipeline.runtime.kafka.topics import await_brokers, offsets_of, read_metadata
-from pipeline.runtime.settings import Settings
+from pipeline.flag_files.directory import read_flag_files
+from pipeline.validate.validator import RecordValidator
 from readout.observe.data_quality.relay import may_affect_flag
+from runtime.clock import Clock
+from runtime.kafka.ranges import read_ranges
+from runtime.kafka.topics import await_brokers, offsets_of, read_metadata
+from runtime.settings import Settings
 from sinks.storage import open_storage
 
 _MAX_PATHS: Final = 300

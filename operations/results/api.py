@@ -15,13 +15,13 @@ from rich.console import Console
 from contracts.errors import EvidenceError
 from operations.live_facts import create_live_facts
 from operations.results.tables import flag_keys, metrics_table, segments_table
-from pipeline.runtime.settings import load_dask_scheduler
 from readout import result
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.show.terminal import render_readout
 from readout.show.web.page import page
+from runtime.settings import load_dask_scheduler
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import is_bucket, location_of, open_storage
 from unit_metrics.history.history import ExperimentHistory

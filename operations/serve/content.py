@@ -12,12 +12,10 @@ from contracts.errors import DamagedFile, UnknownUnit
 from contracts.flags import Contract
 from contracts.times import to_datetime
 from operations.live_facts import create_live_facts
-from operations.readouts.compute import recent_readout
-from operations.readouts.freshness import ReadoutInputs
-from operations.readouts.inputs import ReadoutInputsReader
-from pipeline.flags.in_use import read_released
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
+from operations.readout_jobs.compute import recent_readout
+from operations.readout_jobs.freshness import ReadoutInputs
+from operations.readout_jobs.inputs import ReadoutInputsReader
+from pipeline.flag_files.in_use import read_released
 from readout.live_result import ModelHealth, RecentActivity
 from readout.observe.release.step_readouts import read_release_readouts
 from readout.observe.unit.path import UnitLookup
@@ -26,6 +24,8 @@ from readout.show.web.overview import FlagRow, summarize
 from readout.show.web.page import page
 from readout.show.web.right_now import leading_charts
 from readout.show.web.unit import unit_page
+from runtime.clock import Clock
+from runtime.settings import Settings
 from signals.incident_status import IncidentStatus
 from signals.incidents import Incident
 from signals.responses import RollbackReader, RollbackRecord

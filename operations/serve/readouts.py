@@ -11,13 +11,13 @@ from typing import Any, Final
 
 from contracts.durations import SECOND
 from contracts.errors import ReadoutAborted
-from operations.readouts.fingerprint import read_fingerprint
-from operations.readouts.freshness import MAX_QUICK_COST, ReadoutInputs, choose_refresh
-from operations.readouts.isolation.processes import ReadoutProcesses
+from operations.readout_jobs.fingerprint import read_fingerprint
+from operations.readout_jobs.freshness import MAX_QUICK_COST, ReadoutInputs, choose_refresh
+from operations.readout_jobs.isolation.processes import ReadoutProcesses
 from operations.serve.cache import CachedResult
 from operations.serve.content import RenderedReadout, SiteCatalog, render_readout
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
+from runtime.clock import Clock
+from runtime.settings import Settings
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 from sinks.storage.shared_reads import SharedReads

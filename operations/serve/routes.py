@@ -18,7 +18,6 @@ from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
 from operations.serve.content import render_unit
 from operations.serve.readouts import CachedReadout
 from operations.serve.site import SiteContent, if_ready
-from pipeline.runtime.clock import Clock
 from readout.observe.data_quality.dead_letters import count_relay_letters
 from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.manual import manual_page, manual_pages
@@ -28,6 +27,7 @@ from readout.show.web.pipeline import pipeline_page
 from readout.show.web.right_now import pending_page, replace_right_now, right_now_section
 from readout.show.web.signals import incident_page, incidents_page
 from readout.show.web.site import PageAge, flag_link, render, with_age, with_pipeline_problem, with_refresh
+from runtime.clock import Clock
 from signals.explanation import explain_incident
 from signals.incidents import find_by_prefix
 from sinks.pipeline_health import FlagGuard

@@ -21,9 +21,9 @@ from aiohttp.typedefs import Handler, Middleware
 from contracts.errors import SettingsError
 from operations.serve.routes import SiteRoutes, health
 from operations.serve.site import SiteContent
-from pipeline.runtime.http_server import HttpServer
-from pipeline.runtime.settings import Settings
 from readout.show.web.site import REFRESH_SCRIPT
+from runtime.http_server import HttpServer
+from runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 

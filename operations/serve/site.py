@@ -15,8 +15,6 @@ from operations.serve.cache import CachedResult
 from operations.serve.content import CatalogReader, RenderedReadout, SiteCatalog
 from operations.serve.exports import describe_exports
 from operations.serve.readouts import CachedReadout, ReadoutCache
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
 from readout.dead_letter_result import OpenDeadLetters
 from readout.live_result import RecentActivity
 from readout.observe.data_quality.dead_letters import DeadLetterCounter
@@ -24,6 +22,8 @@ from readout.observe.data_quality.orphans import count_orphans
 from readout.observe.data_quality.record_flow import count_records
 from readout.observe.live.activity import ActivityReader
 from readout.pipeline_result import ExportOverview, PipelineOverview
+from runtime.clock import Clock
+from runtime.settings import Settings
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PipelineHealth
 from sinks.storage import open_storage

@@ -14,10 +14,10 @@ from contracts.records import TopicOffsets
 from contracts.times import record_time
 from contracts.wire.columns import KINDS, Kind
 from operations.topics.mirrors import MirroredOffsets, MirrorSearch
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.owned import VERSION
 from pipeline.read.continuity import initial_topic_state, partition_count
-from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from pipeline.validate.decoder import BatchDecoder
+from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.archives import ranges_by_log, read_ranges
 from sinks.committing.commit import detect_fencing
 from sinks.committing.lineage import lineages, newest_manifests, read_lake_id

@@ -7,9 +7,9 @@ from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
 from pipeline.checks.other_readers import other_readers
 from pipeline.checks.preflight import known_start_problems
-from pipeline.runtime.kafka.topic_checks import TopicProblem
-from pipeline.runtime.kafka.topics import await_brokers, check_topics, offsets_of
-from pipeline.runtime.settings import Settings
+from runtime.kafka.topic_checks import TopicProblem
+from runtime.kafka.topics import await_brokers, check_topics, offsets_of
+from runtime.settings import Settings
 from sinks.storage import Storage
 
 

@@ -7,13 +7,13 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.wire.columns import KINDS
 from operations.topics.adoption import TopicAdoption
 from pipeline.checks.preflight import truncated_partitions
-from pipeline.decode.decoder import BatchDecoder
-from pipeline.flags.in_use import known_flags
+from pipeline.flag_files.in_use import known_flags
 from pipeline.read.continuity import check_group, partition_count
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import KafkaReader
-from pipeline.runtime.kafka.topics import create_topics, describe_topics, extend_dead_letter_topics, topic_offsets
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
+from runtime.clock import Clock
+from runtime.kafka.topic_reader import KafkaReader
+from runtime.kafka.topics import create_topics, describe_topics, extend_dead_letter_topics, topic_offsets
+from runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.storage import open_storage
 

@@ -18,10 +18,10 @@ from contracts.records import Record
 from contracts.times import MAX_TIME, record_time
 from contracts.wire.columns import EVENT, Kind, plain_schema
 from operations.audit.scratch import ScratchTables
-from pipeline.decode.decoder import BatchDecoder
-from pipeline.decode.validator import extract_names
 from pipeline.partitions.suppression import SuppressionRules
-from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from pipeline.validate.decoder import BatchDecoder
+from pipeline.validate.validator import extract_names
+from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.archives import table_files
 from sinks.committing.commit import detect_fencing
 from sinks.committing.manifest import Manifest, Range

@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from contracts.errors import KafkaError, SharedTopics
 from contracts.records import TopicOffsets
 from pipeline.read.continuity import committed_topics
-from pipeline.runtime.kafka.topics import assigned_topics
-from pipeline.runtime.settings import Settings
+from runtime.kafka.topics import assigned_topics
+from runtime.settings import Settings
 from sinks.committing.manifest import Manifest
 
 

@@ -18,8 +18,8 @@ from contracts.wire.columns import KINDS
 from pipeline.checks.other_readers import check_other_readers
 from pipeline.read.continuity import check_continuity, check_group, lost_offsets_error, partition_count
 from pipeline.read.reused_offsets import ReadPosition, reused_offset_error, reused_offsets
-from pipeline.runtime.kafka.topics import out_of_range
-from pipeline.runtime.settings import Settings
+from runtime.kafka.topics import out_of_range
+from runtime.settings import Settings
 from sinks.committing.lineage import LAKE_FILE, Lineage, newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.folders import Folder

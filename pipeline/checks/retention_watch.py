@@ -10,9 +10,9 @@ from contracts.durations import DAY, Instant
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.text.formatting import duration
-from pipeline.flags.directory import read_flag_files
-from pipeline.flags.in_use import read_released
-from pipeline.runtime.settings import Settings
+from pipeline.flag_files.directory import read_flag_files
+from pipeline.flag_files.in_use import read_released
+from runtime.settings import Settings
 from sinks.committing.archives import table_files
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests

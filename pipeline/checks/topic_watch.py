@@ -8,9 +8,9 @@ from contextlib import suppress
 
 from contracts.errors import KafkaError
 from contracts.flags import ContractBook
-from pipeline.runtime.kafka.topic_checks import TopicProblem
-from pipeline.runtime.kafka.topics import lossy_settings
-from pipeline.runtime.settings import Settings
+from runtime.kafka.topic_checks import TopicProblem
+from runtime.kafka.topics import lossy_settings
+from runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 

@@ -12,10 +12,10 @@ from pipeline.guard.rule_scheduler import RuleScheduler
 from pipeline.guard.signal_publisher import SignalPublisher
 from pipeline.guard.value_watch import ValueWatch
 from pipeline.partitions.reader import PartitionReader
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.standby_producer import StandbyProducer
-from pipeline.runtime.kafka.topic_reader import KafkaReader
-from pipeline.runtime.settings import Settings
+from runtime.clock import Clock
+from runtime.kafka.standby_producer import StandbyProducer
+from runtime.kafka.topic_reader import KafkaReader
+from runtime.settings import Settings
 from signals.rule_progress import RuleProgress
 from signals.signal import Signal
 from signals.store import SignalStore

@@ -16,11 +16,11 @@ from contracts.durations import MINUTE, Instant
 from contracts.errors import KafkaError
 from contracts.flags import ContractBook
 from contracts.times import record_time
-from pipeline.decode.decoder import BatchDecoder
-from pipeline.runtime.background_job import BackgroundJob
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
+from runtime.background_job import BackgroundJob
+from runtime.clock import Clock
+from runtime.kafka.topic_reader import TopicReader, TopicTail
+from runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 

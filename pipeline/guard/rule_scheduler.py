@@ -13,10 +13,10 @@ from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
 from pipeline.guard.signal_publisher import SignalPublisher
-from pipeline.runtime.background_job import BackgroundJob
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topics import topic_offsets
-from pipeline.runtime.settings import Settings
+from runtime.background_job import BackgroundJob
+from runtime.clock import Clock
+from runtime.kafka.topics import topic_offsets
+from runtime.settings import Settings
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.recent import HISTORY_STEP_ROWS
 from signals.evaluation.windows import WindowEvaluator

@@ -18,11 +18,11 @@ import pyarrow as pa
 
 from contracts.durations import MINUTE, Duration, Instant
 from contracts.flags import Contract, ContractBook
-from pipeline.runtime.background_job import BackgroundJob
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
-from pipeline.runtime.kafka.standby_producer import SIGNAL_TIMEOUT_S, StandbyProducer
-from pipeline.runtime.settings import Settings
+from runtime.background_job import BackgroundJob
+from runtime.clock import Clock
+from runtime.kafka.producer import OutgoingRecord, deliver
+from runtime.kafka.standby_producer import SIGNAL_TIMEOUT_S, StandbyProducer
+from runtime.settings import Settings
 from signals.failures import Failures
 from signals.rules.severe_issue import severe_issues
 from signals.signal import Signal, SignalScope

@@ -16,9 +16,9 @@ from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import ContractBook
 from contracts.wire.forms import OddField, OddText
 from contracts.wire.spellings import is_same_field
-from pipeline.decode.decoder import DecodedBatch
-from pipeline.decode.envelopes import EnvelopeContent, InvalidRecord, open_envelope
 from pipeline.guard.signal_publisher import SignalPublisher
+from pipeline.validate.decoder import DecodedBatch
+from pipeline.validate.envelopes import EnvelopeContent, InvalidRecord, open_envelope
 from signals.lost_values import (
     ABSENT,
     FieldHistory,

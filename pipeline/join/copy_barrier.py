@@ -10,7 +10,7 @@ from typing import Final, Self
 
 from contracts.durations import DAY, Duration, Instant
 from contracts.records import TopicOffsets
-from pipeline.runtime.end_marks import EndMarks, has_reached
+from runtime.end_marks import EndMarks, has_reached
 from sinks.committing.manifest import Manifest
 
 COPY_MEMORY: Final = DAY

@@ -5,7 +5,7 @@ from typing import Final
 
 from contracts.durations import MINUTE, Instant
 from contracts.errors import StorageUnavailable
-from pipeline.runtime.clock import Clock
+from runtime.clock import Clock
 from sinks.committing.lineage import newest_manifests
 from sinks.confirmed_time import ConfirmedTime, read_confirmed_time, write_confirmed_time
 from sinks.storage import Storage

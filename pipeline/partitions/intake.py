@@ -14,10 +14,10 @@ from contracts.durations import Instant
 from contracts.text.formatting import count_of
 from contracts.times import record_time
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.fetch import PartitionFetch
 from pipeline.schedule.triggers import BufferLimits
 from pipeline.telemetry.metrics import WorkerMetrics
+from runtime.clock import Clock
+from runtime.kafka.fetch import PartitionFetch
 from sinks.maintenance.rewinding import is_future
 
 WAIT_S: Final = 0.2

@@ -20,7 +20,6 @@ from contracts.durations import Duration, Instant
 from contracts.errors import KafkaUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
 from contracts.wire.columns import KINDS
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.join.copy_barrier import ClosePermit
 from pipeline.partitions.confirmed_clock import ConfirmedClock
 from pipeline.partitions.reader import PartitionOptions, PartitionReader
@@ -34,14 +33,15 @@ from pipeline.read.continuity import (
     partition_count,
 )
 from pipeline.read.reused_offsets import ReadPosition, find_last_records, reused_offset_error, reused_offsets
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.fetch import PartitionFetch
-from pipeline.runtime.kafka.producer import OutgoingRecord
-from pipeline.runtime.kafka.relay_progress import RelayProgress
-from pipeline.runtime.kafka.topics import topic_offsets
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
 from pipeline.write.checkpoint import first_manifest
 from pipeline.write.partition_buffer import PartitionBuffer
+from runtime.clock import Clock
+from runtime.kafka.fetch import PartitionFetch
+from runtime.kafka.producer import OutgoingRecord
+from runtime.kafka.relay_progress import RelayProgress
+from runtime.kafka.topics import topic_offsets
+from runtime.settings import Settings
 from sinks.committing.archives import ranges_by_log, read_ranges
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest

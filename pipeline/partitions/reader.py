@@ -21,15 +21,15 @@ from contracts.durations import Duration, Instant
 from contracts.records import Record, record_checksum
 from contracts.times import MAX_TIME, format_time, record_time
 from contracts.wire.partitioners import partition_of_hashes, partitioner_of, unit_hashes
-from pipeline.decode.decoder import BatchDecoder, DecodedBatch
-from pipeline.decode.validator import extract_names
 from pipeline.join.watermark import JointWatermark
 from pipeline.partitions.suppression import SuppressionRules
-from pipeline.runtime.kafka.fetch import FetchPart
-from pipeline.runtime.kafka.producer import OutgoingRecord
-from pipeline.runtime.kafka.relay_progress import RelayLimit
+from pipeline.validate.decoder import BatchDecoder, DecodedBatch
+from pipeline.validate.validator import extract_names
 from pipeline.write.dead_letters import DeadLetterFactory
 from pipeline.write.partition_buffer import PartitionBuffer, RefusedRecord
+from runtime.kafka.fetch import FetchPart
+from runtime.kafka.producer import OutgoingRecord
+from runtime.kafka.relay_progress import RelayLimit
 from sinks.committing.manifest import LastRecord, Manifest
 from sinks.formats.segments import UNIT_HASH
 from sinks.maintenance.tombstones import NOT_FORGOTTEN

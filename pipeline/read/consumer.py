@@ -33,10 +33,10 @@ from faust.types import TP, ConsumerMessage, StreamT
 from contracts.durations import Instant
 from pipeline.read.background_tasks import explain_refusal
 from pipeline.read.faust_driver import driver
-from pipeline.runtime.kafka.connection import aiokafka_options
-from pipeline.runtime.kafka.failover import failover_consumer
-from pipeline.runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
-from pipeline.runtime.settings import Settings
+from runtime.kafka.connection import aiokafka_options
+from runtime.kafka.failover import failover_consumer
+from runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
+from runtime.settings import Settings
 
 MESSAGE_BYTES: Final = 2**20
 """The fetches of several partitions share a message up to this size. So a live response is usually one message."""
@@ -95,7 +95,7 @@ def make_app(
         key_serializer="raw",
         store="memory://",
         logging_config=None,
-        web_enabled=False,  # its server takes any number of connections: see `pipeline.runtime.web_server`
+        web_enabled=False,  # its server takes any number of connections: see `runtime.web_server`
         autodiscover=False,
     )
     connection_options = aiokafka_options(settings)

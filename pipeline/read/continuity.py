@@ -10,8 +10,8 @@ from typing import Final
 from contracts.errors import OffsetsLost, TopicsUnfit, WrongLake
 from contracts.records import TopicOffsets
 from contracts.text.formatting import count_of
-from pipeline.runtime.kafka.group_offsets import committed_offsets, offsets_of_groups
-from pipeline.runtime.settings import Settings
+from runtime.kafka.group_offsets import committed_offsets, offsets_of_groups
+from runtime.settings import Settings
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest, TopicState
 
 REMEDY: Final = "continue this lake with: evidence topics adopt"

@@ -15,9 +15,9 @@ from confluent_kafka import Message
 from contracts.errors import OffsetsLost
 from contracts.records import Record, TopicOffsets, record_checksum
 from pipeline.read.continuity import REMEDY
-from pipeline.runtime.kafka.ranges import PartitionKey, read_ranges
-from pipeline.runtime.kafka.topics import describe_topics, topic_offsets
-from pipeline.runtime.settings import Settings
+from runtime.kafka.ranges import PartitionKey, read_ranges
+from runtime.kafka.topics import describe_topics, topic_offsets
+from runtime.settings import Settings
 from sinks.committing.manifest import LastRecord, Manifest
 
 _LOOK_BACK: Final = 1_000  # offsets; transaction markers and aborted records may follow the last record

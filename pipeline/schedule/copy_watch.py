@@ -9,7 +9,7 @@ from contracts.durations import Instant
 from contracts.records import TopicOffsets
 from pipeline.join.copy_barrier import ClosePermit, CopyBarrier, ReadProgress
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
-from pipeline.runtime.clock import Clock
+from runtime.clock import Clock
 from signals.failures import Failures
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage

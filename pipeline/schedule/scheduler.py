@@ -25,9 +25,6 @@ from contracts.text.formatting import count_of
 from contracts.times import MAX_TIME, format_time
 from pipeline.join.copy_barrier import ClosePermit
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.end_marks import has_reached
-from pipeline.runtime.settings import Settings
 from pipeline.schedule.copy_watch import CopyWatch
 from pipeline.schedule.maintenance import tolerate_failure
 from pipeline.schedule.triggers import BufferLimits, close_interval, close_is_due, close_step
@@ -35,6 +32,9 @@ from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.write.checkpoint import CheckpointWriter, CloseMode
 from pipeline.write.partition_buffer import PartitionBuffer
 from pipeline.write.staging import ClosePostponed, MaintenanceStep
+from runtime.clock import Clock
+from runtime.end_marks import has_reached
+from runtime.settings import Settings
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import MAX_CLOCK_ERROR
 from sinks.maintenance.rewinding import needs_rewind, rewind

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from contracts.durations import HOUR, MINUTE, Duration, Instant
 from contracts.times import MAX_TIME
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.committing.manifest import Manifest
 
 if TYPE_CHECKING:

@@ -15,13 +15,13 @@ from contracts.errors import EvidenceError, StorageUnavailable
 from contracts.flags import ContractBook
 from pipeline.checks.retention_watch import RetentionWatch
 from pipeline.checks.topic_watch import TopicSettingsWatch
-from pipeline.flags.in_use import FlagsInUse
+from pipeline.flag_files.in_use import FlagsInUse
 from pipeline.guard.value_watch import ValueWatch
 from pipeline.partitions.owned import OwnedPartitions
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.relay_progress import RelayWatch
-from pipeline.runtime.settings import Settings
 from pipeline.telemetry.relay_loss_recorder import RelayLossRecorder
+from runtime.clock import Clock
+from runtime.kafka.relay_progress import RelayWatch
+from runtime.settings import Settings
 from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage

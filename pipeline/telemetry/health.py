@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from contracts.durations import Duration, Instant
 from contracts.text.formatting import count_of
-from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, MAX_FETCH_SILENCE, TopicProblem
+from runtime.kafka.topic_checks import END_TRANSACTION, MAX_FETCH_SILENCE, TopicProblem
 from signals.rule_progress import RuleGroup, RuleProgress
 from sinks.worker_reports import RelayReport
 

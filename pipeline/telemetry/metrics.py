@@ -18,10 +18,10 @@ from prometheus_client.registry import Collector
 
 from contracts.fates import UNJOINED_REASONS
 from contracts.flags import ContractBook
-from pipeline.runtime.monitor import PrometheusMetric
 from pipeline.telemetry.health import WorkerState, why_not_ready
 from pipeline.write.partition_buffer import PartitionBuffer
 from pipeline.write.staging import MaintenanceStep
+from runtime.monitor import PrometheusMetric
 from signals.signal import Signal
 from sinks.committing.manifest import Manifest
 

@@ -11,10 +11,10 @@ import msgspec
 
 from contracts.durations import HOUR
 from contracts.errors import EvidenceError
-from pipeline.runtime.kafka.ranges import read_ranges
-from pipeline.runtime.kafka.relay_progress import SettledOffsets, relay_dead_letter_topic
-from pipeline.runtime.kafka.topics import await_brokers, offsets_of
-from pipeline.runtime.settings import Settings
+from runtime.kafka.ranges import read_ranges
+from runtime.kafka.relay_progress import SettledOffsets, relay_dead_letter_topic
+from runtime.kafka.topics import await_brokers, offsets_of
+from runtime.settings import Settings
 from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses, write_relay_losses
 from sinks.storage import Storage
 

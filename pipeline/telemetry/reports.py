@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from contracts.durations import Instant
 from contracts.errors import EvidenceError
 from pipeline.partitions.owned import VERSION, OwnedPartition
-from pipeline.runtime.end_marks import EndMarks
 from pipeline.telemetry.health import WorkerState, why_not_ready
+from runtime.end_marks import EndMarks
 from signals.rule_progress import RuleProgress
 from sinks.guard_chain import relay_links, rules_link
 from sinks.storage import Storage

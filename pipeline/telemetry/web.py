@@ -7,9 +7,9 @@ from http import HTTPStatus
 
 from aiohttp import web
 
-from pipeline.runtime.monitor import CONTENT_TYPE
 from pipeline.telemetry.health import WorkerState, why_not_ready
 from pipeline.telemetry.metrics import WorkerMetrics
+from runtime.monitor import CONTENT_TYPE
 
 
 def worker_pages(metrics: WorkerMetrics, state: Callable[[], WorkerState]) -> dict[str, Callable[[], web.Response]]:

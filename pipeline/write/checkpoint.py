@@ -26,10 +26,10 @@ import pyarrow as pa
 
 from contracts.durations import Duration, Instant
 from pipeline.join.close import DEFAULT_CLOSE_MEMORY
-from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.write.dead_letters import DeadLetterFactory
 from pipeline.write.partition_buffer import PartitionBuffer
 from pipeline.write.staging import FailureHandler, StagedCheckpoint
+from runtime.kafka.producer import OutgoingRecord
 from sinks.committing.archives import archive_long_lists
 from sinks.committing.commit import ManifestCommitter, detect_fencing
 from sinks.committing.contract_store import ContractStore

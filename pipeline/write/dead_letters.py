@@ -18,7 +18,7 @@ from contracts.dead_letters import (
 from contracts.durations import Instant
 from contracts.records import Record, TruncatedValue
 from contracts.times import record_time
-from pipeline.runtime.kafka.producer import OutgoingRecord
+from runtime.kafka.producer import OutgoingRecord
 from sinks.committing.manifest import PartitionLog
 
 _CLOSE_MESSAGES: Final = {

@@ -13,7 +13,7 @@ from contracts.releases.history import ReleaseHistory
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import BY_PLAN, NOBODY, Split, Step
 from contracts.times import to_datetime
-from operations.readouts.schedule import ScheduledReadout
+from operations.readout_jobs.schedule import ScheduledReadout
 from readout.release_result import GroupTraffic, ProposedStep, ReleaseProgress
 from readout.result import NextStep
 from responder.flag_services.splits import ServiceSplit, Targeting

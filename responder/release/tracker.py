@@ -5,7 +5,7 @@ from contextlib import suppress
 from contracts.flags import Contract
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
-from pipeline.flags.in_use import ReleasedFlags, read_released
+from pipeline.flag_files.in_use import ReleasedFlags, read_released
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import Storage
 

@@ -8,7 +8,7 @@ from contracts.durations import MINUTE, Instant
 from contracts.flags import Contract
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
-from operations.readouts.schedule import ReadoutDemand, ReadoutSchedule
+from operations.readout_jobs.schedule import ReadoutDemand, ReadoutSchedule
 from readout.observe.release.step_readouts import keep_readout
 from readout.result import NextStep
 from responder.flag_services.base import in_project_of

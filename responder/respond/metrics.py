@@ -5,9 +5,9 @@ from dataclasses import dataclass
 from typing import Final, get_args
 
 from contracts.durations import MINUTE, Duration, Instant
-from pipeline.runtime.monitor import PrometheusMetric, PrometheusSample
 from readout.release_result import ProblemCode
 from responder.respond.process import ResponderProcess
+from runtime.monitor import PrometheusMetric, PrometheusSample
 
 PORT: Final = 6064
 """The default for `EVIDENCE_WEB_PORT`."""

@@ -7,11 +7,9 @@ from dataclasses import dataclass, replace
 from contracts.durations import MINUTE, Duration, Instant
 from contracts.flags import ContractBook
 from contracts.times import to_datetime
-from operations.readouts.compute import ComputedReadout
-from operations.readouts.schedule import ReadoutSchedule, StartReadout, run_at_once
+from operations.readout_jobs.compute import ComputedReadout
+from operations.readout_jobs.schedule import ReadoutSchedule, StartReadout, run_at_once
 from operations.retrying import repeat_in_background
-from pipeline.runtime.kafka.topic_reader import TopicReader
-from pipeline.runtime.settings import Settings
 from readout.result import BaseReadout
 from responder.flag_services.rollback import FlagService
 from responder.notifications.notifier import Notifier
@@ -29,6 +27,8 @@ from responder.respond.team_checks import TeamChecks
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.signal_feed import SignalFeed
 from responder.rollbacks.traffic_watch import TrafficWatch
+from runtime.kafka.topic_reader import TopicReader
+from runtime.settings import Settings
 from signals.failures import Failures
 from signals.signal import Signal
 from sinks.health_reader import HealthReader

@@ -10,10 +10,10 @@ from pydantic import ValidationError
 
 from contracts.durations import MINUTE, Instant
 from operations.publishing import ANY_PARTITION
-from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
-from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
-from pipeline.runtime.settings import Settings
 from responder.rollbacks.state import STOP_RULE, Rollback, stop_payload
+from runtime.kafka.producer import OutgoingRecord, deliver
+from runtime.kafka.topic_reader import TopicReader, TopicTail
+from runtime.settings import Settings
 from signals.signal import Signal
 
 log = logging.getLogger(__name__)

@@ -5,12 +5,12 @@ from typing import Final, NamedTuple
 
 from contracts.durations import Instant
 from contracts.flags import Contract, ContractBook
-from pipeline.runtime.kafka.topic_reader import TopicReader
-from pipeline.runtime.settings import Settings
 from readout.decide.release.excess import UnitExposure
 from responder.rollbacks.state import Rollback
 from responder.traffic.rollbacks import ReportedRoute, RollbackEvidence, VariationTraffic, weigh_traffic
 from responder.traffic.topics import RecentExposures, RecentHeartbeats, SeenExposure
+from runtime.kafka.topic_reader import TopicReader
+from runtime.settings import Settings
 
 _INTERVAL: Final = 10_000_000
 """How often a sample of the exposures is read. After a rollback, all exposures are read, and in every call."""

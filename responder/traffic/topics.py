@@ -18,12 +18,12 @@ from contracts.records import Record
 from contracts.times import record_time
 from contracts.wire.forms import as_text
 from contracts.wire.surrogates import replace_half_pairs
-from pipeline.decode.decoder import BatchDecoder
-from pipeline.decode.validator import extract_names
-from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
+from pipeline.validate.validator import extract_names
 from readout.decide.release.excess import MAX_UNITS, UnitExposure
 from responder.traffic.rollbacks import ReportedRoute, VariationTraffic
+from runtime.kafka.topic_reader import TopicReader, TopicTail
+from runtime.settings import Settings
 from sinks.formats.arrays import DictionaryColumn
 from unit_metrics.kernel.eligibility import find_excluded
 

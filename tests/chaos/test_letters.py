@@ -6,7 +6,7 @@ import uuid
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from pipeline.runtime.kafka.producer import OutgoingRecord, RetryingProducer
+from runtime.kafka.producer import OutgoingRecord, RetryingProducer
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.waiting import until
 

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from contracts.times import format_time
-from pipeline.runtime.kafka.topics import topic_offsets
+from runtime.kafka.topics import topic_offsets
 from tests.support.chaos.forms import long_form
 from tests.support.chaos.shipped import Processes, Product, flag_file
 from tests.support.commands import environment, running

@@ -30,8 +30,8 @@ from operations.status import (
     unconfirmed_time,
 )
 from pipeline.read.continuity import check_continuity
-from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
+from runtime.settings import Settings
 from signals.responses import RollbackRecord
 from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, open_lake

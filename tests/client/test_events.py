@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from evidence_client import Assignment, Evidence, Kind, Loss, MemoryPublisher, Run
 from evidence_client.events import MAX_VALUE_BYTES
-from pipeline.decode.decoder import BatchDecoder
+from pipeline.validate.decoder import BatchDecoder
 from tests.support.client.assignments import RAN, assigned
 from tests.support.pipeline.records import BOOK, NOON, a_record
 

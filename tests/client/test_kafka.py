@@ -19,7 +19,7 @@ from confluent_kafka import Message as Record
 from contracts.wire.partitioners import murmur2_partition
 from evidence_client import Counts, Evidence, KafkaPublisher, Loss, Message
 from evidence_client.kafka import DEFAULTS, LOGIN_REFUSED
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.client.assignments import RAN, assigned
 from tests.support.client.topics import PARTITIONS, Topics
 from tests.support.kafka.brokers import PASSWORD, USERNAME, ApacheKafka

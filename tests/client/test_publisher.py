@@ -9,7 +9,7 @@ import pytest
 
 from evidence_client import Counts, Evidence, KafkaPublisher, Loss, MemoryPublisher, Message, Publisher
 from evidence_client.events import Kind
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.client.assignments import RAN, assigned
 from tests.support.client.topics import Topics
 from tests.support.waiting import until

@@ -15,8 +15,8 @@ from openfeature.track import TrackingEventDetails
 from evidence_client import Assignment, Assignments, Evidence, Kind
 from evidence_client.growthbook import Views
 from evidence_client.openfeature import EvidenceProvider
-from pipeline.decode.decoder import BatchDecoder
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
+from runtime.settings import Settings
 from tests.support.client.topics import Topics
 from tests.support.pipeline.records import BOOK, a_record
 

@@ -9,8 +9,8 @@ import pytest
 from contracts.flags import load_contract, read_contracts
 from contracts.records import Record
 from contracts.times import parse_time
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.join.open_events import CloseInput
+from pipeline.validate.decoder import BatchDecoder
 from sinks.committing.manifest import Horizon
 from sinks.formats.segments import in_memory_segment, with_unit_hashes
 from tests.support.join.chain import Chain, close_whole, published

@@ -15,7 +15,7 @@ from confluent_kafka.admin import AdminClient, NewPartitions
 
 from contracts.flags import ContractBook
 from operations.topics.checks import find_problems
-from pipeline.runtime.kafka.topics import out_of_range, topic_offsets
+from runtime.kafka.topics import out_of_range, topic_offsets
 from sinks.storage import open_storage
 from tests.support.commands import environment, run
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair

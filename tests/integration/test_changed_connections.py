@@ -12,13 +12,13 @@ import pytest
 from contracts.durations import SECOND
 from contracts.errors import KafkaUnavailable
 from operations.memory import gc_disabled
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka import credential_watch
-from pipeline.runtime.kafka.credential_watch import CredentialWatch
-from pipeline.runtime.kafka.producer import OutgoingRecord
-from pipeline.runtime.kafka.standby_producer import StandbyProducer
-from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicTail
-from pipeline.runtime.kafka.topics import await_brokers
+from runtime.clock import Clock
+from runtime.kafka import credential_watch
+from runtime.kafka.credential_watch import CredentialWatch
+from runtime.kafka.producer import OutgoingRecord
+from runtime.kafka.standby_producer import StandbyProducer
+from runtime.kafka.topic_reader import KafkaReader, TopicTail
+from runtime.kafka.topics import await_brokers
 from tests.support import commands
 from tests.support.commands import environment, running
 from tests.support.deployment.deployment import exposure, guardrail
@@ -178,7 +178,7 @@ def test_a_worker_that_has_no_connection_for_a_signal_exits_at_once(apache, depl
 
 @pytest.mark.nightly
 def test_a_standby_producer_knows_when_it_has_lost_a_broker(apache, on_apache, monkeypatch):
-    monkeypatch.setattr("pipeline.runtime.kafka.standby_producer._STATISTICS_INTERVAL_MS", 100)
+    monkeypatch.setattr("runtime.kafka.standby_producer._STATISTICS_INTERVAL_MS", 100)
     standby = StandbyProducer(Clock().mono, lambda: True)
     with (
         closing(MovableBroker(apache)) as broker,

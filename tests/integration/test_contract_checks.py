@@ -5,8 +5,8 @@ from collections.abc import Callable
 from cli.contracts import topic_findings
 from contracts.durations import parse_duration
 from contracts.flags import load_contract
-from pipeline.runtime.kafka.topics import create_topics
-from pipeline.runtime.settings import Settings
+from runtime.kafka.topics import create_topics
+from runtime.settings import Settings
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.pipeline.records import EXAMPLE
 

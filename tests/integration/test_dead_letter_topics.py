@@ -11,8 +11,8 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.errors import KafkaError, NotPermitted
-from pipeline.runtime.kafka.topics import describe_topics, prepare_dead_letter_topics, topic_exists
 from pipeline.worker import Worker
+from runtime.kafka.topics import describe_topics, prepare_dead_letter_topics, topic_exists
 from tests.support.deployment.deployment import exposure, pair
 from tests.support.kafka.security import allow, secure_settings
 from tests.support.waiting import until

@@ -16,7 +16,7 @@ from confluent_kafka.admin import AdminClient
 
 from cli.main import main
 from contracts.times import to_datetime
-from pipeline.runtime.clock import Clock
+from runtime.clock import Clock
 from sinks.health_reader import HealthReader
 from sinks.storage import open_storage
 from tests.support.commands import environment

@@ -9,14 +9,14 @@ import pytest
 
 from contracts.durations import MINUTE
 from evidence_client import Evidence, KafkaPublisher
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import KafkaReader
 from responder.flag_services import SERVICE_NAMES, flag_service
 from responder.flag_services.api import ApiClient
 from responder.flag_services.rollback import RollbackRefused, RollbackRequest
 from responder.notifications.notifier import Notifier
 from responder.policy import ResponsePolicy
 from responder.respond.process import ResponderConnections, ResponderProcess
+from runtime.clock import Clock
+from runtime.kafka.topic_reader import KafkaReader
 from sinks.storage import open_storage
 from tests.support.flag_services import sdks
 from tests.support.pipeline.lab import FLAG

@@ -12,10 +12,10 @@ from typing import Any, Final
 import pytest
 import yaml
 
+from export.process import PORT as EXPORT_PORT
 from operations.demo.broker import free_port
-from operations.table_export.process import PORT as EXPORT_PORT
-from pipeline.runtime.settings import Settings
 from responder.respond.metrics import PORT as RESPONDER_PORT
+from runtime.settings import Settings
 from sinks.storage import open_storage
 from tests.support.commands import environment, run, running
 from tests.support.deployment.kubernetes import assert_valid

@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 
 from contracts.times import format_time
-from pipeline.runtime.kafka.topics import await_brokers
+from runtime.kafka.topics import await_brokers
 from tests.support.deployment.deployment import exposure, outcome, pair
 from tests.support.pipeline import lab
 from tests.support.relay.deployment import CALLS, call

@@ -16,7 +16,7 @@ from typing import Final
 from contracts.dead_letters import DLQ_SUFFIX
 from operations.demo.broker import free_port
 from operations.status import read_status
-from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
+from runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
 from tests.support.chaos.fleet import Member, fleet_of
 from tests.support.deployment.dashboard import queries
 from tests.support.deployment.deployment import Deployment, exposure, guardrail, outcome, pair

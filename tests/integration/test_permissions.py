@@ -16,10 +16,10 @@ from confluent_kafka.admin import (
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.times import format_time
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.relay_progress import RelayWatch, relay_dead_letter_topic, relay_group, retry_group
-from pipeline.runtime.settings import Settings
 from responder.rollbacks.signal_feed import publish_copy
+from runtime.clock import Clock
+from runtime.kafka.relay_progress import RelayWatch, relay_dead_letter_topic, relay_group, retry_group
+from runtime.settings import Settings
 from tests.support.commands import environment, running
 from tests.support.deployment.deployment import Deployment, exposure, guardrail, pair
 from tests.support.flag_services.apis import webhook

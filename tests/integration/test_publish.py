@@ -18,8 +18,8 @@ from operations.demo.demo import EXAMPLE
 from operations.demo.planted import PlantedTraffic, generate_traffic
 from operations.demo.publish import run_traffic
 from operations.publishing import publish
-from pipeline.runtime.kafka import topics
-from pipeline.runtime.settings import Settings
+from runtime.kafka import topics
+from runtime.settings import Settings
 
 PARTITIONS: Final = 3
 WAIT_S: Final = 60.0

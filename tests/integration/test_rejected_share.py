@@ -8,7 +8,7 @@ from confluent_kafka import Producer
 from contracts.durations import DAY, HOUR
 from contracts.times import format_time
 from operations.status import read_status
-from pipeline.runtime.clock import Clock
+from runtime.clock import Clock
 
 pytestmark = pytest.mark.nightly
 

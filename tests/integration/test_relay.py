@@ -20,11 +20,11 @@ from operations.relay.relay import Relay
 from operations.relay.retry import RelayRetry, retire_relay
 from operations.source_files.fields import read_source_file
 from operations.status import read_status
-from pipeline.runtime import settings as settings_module
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
-from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters, relay_dead_letter_topic, relay_group
-from pipeline.runtime.kafka.topics import await_brokers, offsets_of
+from runtime import settings as settings_module
+from runtime.clock import Clock
+from runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
+from runtime.kafka.relay_progress import count_relay_dead_letters, relay_dead_letter_topic, relay_group
+from runtime.kafka.topics import await_brokers, offsets_of
 from tests.support.commands import environment, running
 from tests.support.deployment.kubernetes import assert_valid
 from tests.support.kafka.brokers import reserved_port

@@ -16,14 +16,14 @@ from operations.forget.request import ErasureRequest
 from operations.relay import relay as relay_module
 from operations.relay.retry import RelayRetry
 from operations.relay.trial import try_sources
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters
-from pipeline.runtime.kafka.topics import offsets_of
 from pipeline.telemetry.relay_loss_recorder import read_letters, waiting_offsets
 from readout.decide.readout import readout
 from readout.observe.data_quality.dead_letters import count_relay_letters
 from readout.observe.lake import observe
 from readout.show.web.dead_letters import dead_letters_page
+from runtime.clock import Clock
+from runtime.kafka.relay_progress import count_relay_dead_letters
+from runtime.kafka.topics import offsets_of
 from sinks.relay_losses import read_relay_losses
 from sinks.storage import open_storage
 from tests.support.commands import EVIDENCE, environment
@@ -237,7 +237,7 @@ def files_with(folder, text):
 KILLED_EXPORT = """
 import os
 from cli.main import main
-from operations.table_export.destination.folder import TableDestination
+from export.destination.folder import TableDestination
 TableDestination.update = lambda *_: os._exit(9)
 main()
 """

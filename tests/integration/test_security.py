@@ -18,9 +18,9 @@ from confluent_kafka.admin import (
 )
 
 from contracts.errors import TlsFailure
-from pipeline.runtime.kafka.connection import tls_failure
-from pipeline.runtime.kafka.topics import await_brokers
-from pipeline.runtime.settings import Settings
+from runtime.kafka.connection import tls_failure
+from runtime.kafka.topics import await_brokers
+from runtime.settings import Settings
 from tests.support.deployment.deployment import Deployment, exposure, pair
 from tests.support.kafka import unsecured_token
 from tests.support.kafka.brokers import PASSWORD, USERNAME, ApacheKafka

@@ -12,11 +12,11 @@ from confluent_kafka.admin import AdminClient
 
 from contracts.dead_letters import DLQ_SUFFIX
 from operations.dead_letters.reading import DeadLetterFilter, read_letters
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import KafkaReader
 from readout.observe.data_quality.dead_letters import DeadLetterCounter
 from readout.observe.data_quality.orphans import count_orphans
 from readout.show.web.dead_letters import dead_letters_page
+from runtime.clock import Clock
+from runtime.kafka.topic_reader import KafkaReader
 from tests.support.commands import environment, run_here
 from tests.support.deployment.deployment import Deployment, exposure, outcome
 from tests.support.pipeline.lab import FLAG

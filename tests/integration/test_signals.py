@@ -7,9 +7,9 @@ from collections.abc import Callable
 import pytest
 
 from contracts.flags import ContractBook
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.guard.signal_publisher import SignalPublisher
-from pipeline.runtime.clock import Clock
+from pipeline.validate.decoder import BatchDecoder
+from runtime.clock import Clock
 from signals.store import SignalStore
 from sinks.storage import open_storage
 from tests.support.deployment.deployment import Deployment, exposure, guardrail

@@ -16,7 +16,7 @@ from confluent_kafka import TopicPartition
 from contracts.flags import load_contract
 from operations.demo.demo import EXAMPLE, contract_for
 from operations.demo.planted import generate_traffic
-from pipeline.runtime.kafka.topics import await_brokers
+from runtime.kafka.topics import await_brokers
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
 from tests.support.kafka.brokers import ApacheKafka
 

@@ -4,7 +4,7 @@ import pytest
 
 from contracts.durations import DAY
 from contracts.times import format_time
-from pipeline.runtime.clock import Clock
+from runtime.clock import Clock
 from sinks.committing.lineage import Lineage
 from sinks.confirmed_time import ConfirmedTime, write_confirmed_time
 from sinks.storage import open_storage

@@ -7,8 +7,8 @@ from typing import Final
 import pytest
 import yaml
 
+from export.metrics import EXPORT_METRICS
 from operations.relay.metrics import RELAY_METRICS
-from operations.table_export.metrics import EXPORT_METRICS
 from pipeline.telemetry.metrics import METRICS
 from readout.show.web.manual import manual_page
 from responder.respond.metrics import RESPONDER_METRICS

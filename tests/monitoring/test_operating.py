@@ -12,10 +12,10 @@ import pytest
 from cli.console import ExitCode
 from cli.main import COMMANDS, load_command, main
 from contracts.dead_letters import REASONS, DeadLetter
-from operations.table_export.metrics import EXPORT_METRICS
-from pipeline.runtime.settings import describe_settings
+from export.metrics import EXPORT_METRICS
 from pipeline.telemetry.metrics import METRICS
 from responder.respond.metrics import RESPONDER_METRICS
+from runtime.settings import describe_settings
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support.kafka.brokers import ApacheKafka

@@ -6,8 +6,8 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
 from contracts.times import to_datetime
 from contracts.wire.positions import PositionSet
-from operations.readouts.fingerprint import read_fingerprint
-from operations.readouts.freshness import ReadoutInputs, choose_refresh
+from operations.readout_jobs.fingerprint import read_fingerprint
+from operations.readout_jobs.freshness import ReadoutInputs, choose_refresh
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage

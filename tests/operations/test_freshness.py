@@ -5,7 +5,13 @@ from dataclasses import replace
 import pytest
 
 from contracts.durations import HOUR, MINUTE
-from operations.readouts.freshness import ComparedRoutes, ComparisonBasis, FlagPresent, ReadoutInputs, choose_refresh
+from operations.readout_jobs.freshness import (
+    ComparedRoutes,
+    ComparisonBasis,
+    FlagPresent,
+    ReadoutInputs,
+    choose_refresh,
+)
 
 SEEN = ReadoutInputs(0, test=ComparedRoutes("a"), basis=ComparisonBasis("v1"), records={"exposures": 100})
 STORED = replace(SEEN, cost=2 * MINUTE, duration=2 * MINUTE)

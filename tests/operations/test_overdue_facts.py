@@ -6,7 +6,7 @@ import pytest
 
 from contracts.durations import DAY, MINUTE
 from operations.overdue_facts import find_overdue_facts
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.worker_reports import OwnedPartitionReport, RelayReport, WorkerReport
 from tests.support.pipeline.lab import HOUR, NOON, Lab, exposure
 

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from contracts.durations import HOUR, MINUTE, SECOND
-from operations.readouts.compute import ComputedReadout
-from operations.readouts.schedule import ReadoutDemand, ReadoutSchedule
-from operations.readouts.stored import read_stored
-from pipeline.runtime.settings import Settings
+from operations.readout_jobs.compute import ComputedReadout
+from operations.readout_jobs.schedule import ReadoutDemand, ReadoutSchedule
+from operations.readout_jobs.stored import read_stored
+from runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.committing.manifest import Gap
 from sinks.guard_chain import unreported_workers
@@ -71,7 +71,7 @@ class Responder:
 
 @pytest.fixture
 def lab(tmp_path, monkeypatch):
-    monkeypatch.setattr("operations.readouts.inputs.COST_PER_ROW", MINUTE)
+    monkeypatch.setattr("operations.readout_jobs.inputs.COST_PER_ROW", MINUTE)
     lab = Lab(LocalStorage(tmp_path), tuple(contract(FLAG.replace("route", flag)) for flag in ("large", "small")))
     open_lake(lab.storage, lambda: "lake")
     lab.publish("exposures", *(exposure(unit, 11, flagKey="large") for unit in "ab"))

@@ -16,7 +16,7 @@ from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
 from contracts.wire.columns import Kind
 from operations.schemas import event_schema, flag_file_schema
-from pipeline.decode.decoder import BatchDecoder
+from pipeline.validate.decoder import BatchDecoder
 from tests.support.pipeline.records import BOOK, CONTRACT, EXAMPLE, NOON, VALID, a_record
 
 OTHER: Final = load_contract("flag: {key: other, type: string, variations: {a: m, control: n}}", "other.yaml")

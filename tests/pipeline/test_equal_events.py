@@ -8,7 +8,7 @@ from contracts.dead_letters import DeadLetter
 from contracts.flags import ContractBook
 from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.decisions import replay_headers
-from pipeline.decode.decoder import BatchDecoder
+from pipeline.validate.decoder import BatchDecoder
 from tests.support.pipeline.lab import HOUR, NOON, Lab, arrived, contract, exposure, outcome
 
 BOOK = ContractBook([contract()])

@@ -1,6 +1,6 @@
 """Records that compaction deleted become one gap for as long as the loss continues."""
 
-from pipeline.runtime.kafka.fetch import FetchPart
+from runtime.kafka.fetch import FetchPart
 from tests.support.pipeline.lab import HOUR, NOON, Lab, arrived, outcome
 
 

@@ -5,7 +5,7 @@ from typing import Final
 import pytest
 
 from contracts.times import MAX_TIME, record_time
-from pipeline.runtime.kafka.fetch import FetchPart
+from runtime.kafka.fetch import FetchPart
 from tests.support.pipeline.lab import NOON, Lab, arrived, exposure, outcome
 
 MICROSECONDS: Final = NOON  # a wrong unit: milliseconds are expected

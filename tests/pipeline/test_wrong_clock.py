@@ -9,7 +9,7 @@ from contracts.durations import DAY, HOUR
 from pipeline.checks.retention_watch import RetentionWatch, describe_overdue_deletions
 from pipeline.partitions.confirmed_clock import ConfirmedClock
 from pipeline.partitions.owned import OwnedPartitions
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.committing.manifest import Horizon
 from sinks.confirmed_time import ConfirmedTime, read_confirmed_time, write_confirmed_time

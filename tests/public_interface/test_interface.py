@@ -18,9 +18,9 @@ from contracts.events import json_schema
 from evidence_client import growthbook, openfeature, optimizely, statsig
 from operations.relay.metrics import RELAY_METRICS
 from operations.schemas import flag_file_schema
-from pipeline.runtime.settings import describe_settings
 from pipeline.telemetry.metrics import METRICS
 from responder.respond.metrics import RESPONDER_METRICS
+from runtime.settings import describe_settings
 from signals.backtest import backtest, read_history
 from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of

@@ -4,7 +4,7 @@ import re
 
 from msgspec import inspect
 
-from operations.table_export.specs import RESULTS
+from export.specs import RESULTS
 from readout.result import FullReadout, MetricRow
 from tests.support.pages import docs
 

@@ -20,8 +20,8 @@ from typing import Any, Final
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from export.specs import TABLES
 from operations.demo.broker import embedded_broker
-from operations.table_export.specs import TABLES
 from sinks.committing.manifest import SCHEMA_VERSION
 from tests.support.lake.formats import formats
 from tests.support.lake.release_stream import FLAG, FLAG_LATER, Sent, rounds

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 from deltalake import DeltaTable
 
-from operations.table_export.specs import TABLES
-from pipeline.runtime.clock import Clock
+from export.specs import TABLES
+from runtime.clock import Clock
 from sinks.sql_text import quote_identifier
 from tests.support.exported_tables import Exported, connect_to_tables
 from tests.support.lake.released import STORED_LAKES, Release

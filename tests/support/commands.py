@@ -14,7 +14,7 @@ from pydantic import SecretStr
 
 from cli.main import main
 from contracts.durations import parse_duration
-from pipeline.runtime.settings import PREFIX, Settings, describe_settings
+from runtime.settings import PREFIX, Settings, describe_settings
 from tests.support import ROOT
 from tests.support.forked_commands import can_fork, run_forked
 from tests.support.lake.declared_folders import watching_lake

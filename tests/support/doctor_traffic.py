@@ -18,7 +18,7 @@ from operations.demo.traffic import EventFactory, encode
 from operations.doctor.diagnosis import run_checks
 from operations.doctor.findings import DoctorReport
 from operations.doctor.sample import SampleLimits, take_sample
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.pipeline.records import EXAMPLE
 

@@ -11,12 +11,12 @@ import pyarrow as pa
 from deltalake import DeltaTable
 
 from contracts.times import to_microseconds
+from export.destination.delta_table import GUARDS
+from export.export import TableExport
+from export.specs import TABLES
 from operations.forget.request import ErasureRequest
-from operations.table_export.destination.delta_table import GUARDS
-from operations.table_export.export import TableExport
-from operations.table_export.specs import TABLES
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
+from runtime.clock import Clock
+from runtime.settings import Settings
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.views import connect

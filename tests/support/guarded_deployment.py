@@ -16,19 +16,19 @@ from contracts.times import format_time, to_datetime
 from operations import status
 from operations.dev.starter import StarterFlag
 from operations.local_worker import LocalWorker
-from pipeline.flags.in_use import FlagsInUse
+from pipeline.flag_files.in_use import FlagsInUse
 from pipeline.guard.rule_scheduler import RuleScheduler
 from pipeline.guard.signal_publisher import SignalPublisher
 from pipeline.partitions.owned import OwnedPartition, TopicFetches
-from pipeline.runtime.background_job import BackgroundJob
-from pipeline.runtime.kafka.relay_progress import RelayProgress, SourceProgress
-from pipeline.runtime.settings import Settings
 from pipeline.telemetry.reports import WorkerReporter
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from responder.policy import ResponsePolicy
 from responder.respond.metrics import ResponderHealth
 from responder.respond.process import ResponderConnections, ResponderProcess
+from runtime.background_job import BackgroundJob
+from runtime.kafka.relay_progress import RelayProgress, SourceProgress
+from runtime.settings import Settings
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake

@@ -8,10 +8,10 @@ from datetime import UTC, datetime, timedelta
 from operations.importing.choices import ImportChoices, MetricChoice
 from operations.importing.job import ImportDialogue, ImportJob, ImportRequest
 from operations.importing.plan import plan_new_flag
-from pipeline.flags.directory import load_contracts
-from pipeline.runtime.settings import Settings
+from pipeline.flag_files.directory import load_contracts
 from readout.decide.readout import readout
 from readout.observe.lake import observe
+from runtime.settings import Settings
 from unit_metrics.files.listing import find_files
 from unit_metrics.files.sheets import read_sheets, scratch_database
 from unit_metrics.views import connect

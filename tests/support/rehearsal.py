@@ -9,9 +9,8 @@ import numpy as np
 from contracts.durations import HOUR, MINUTE
 from contracts.errors import EvidenceError
 from contracts.times import format_time, parse_time, to_datetime
-from operations.readouts.compute import ComputedReadout
-from pipeline.flags.in_use import FlagsInUse
-from pipeline.runtime.settings import Settings
+from operations.readout_jobs.compute import ComputedReadout
+from pipeline.flag_files.in_use import FlagsInUse
 from readout.decide.readout import readout
 from readout.decide.release.proposal import with_release
 from readout.decide.release.resumption import find_outage
@@ -25,6 +24,7 @@ from responder.release.approvals import approve, new_step, split_without, step_t
 from responder.release.desk import ReleaseDesk
 from responder.respond.metrics import ResponderHealth
 from responder.respond.process import ResponderConnections, ResponderProcess
+from runtime.settings import Settings
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake

@@ -31,8 +31,7 @@ from contracts.flag_files.exclusions import AttributeValue
 from contracts.flags import load_contract
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.times import format_time, parse_time, to_datetime, to_microseconds
-from operations.readouts.schedule import ScheduledReadout
-from pipeline.runtime.settings import Settings
+from operations.readout_jobs.schedule import ScheduledReadout
 from readout.decide.readout import readout
 from readout.decide.release.proposal import release_progress
 from readout.decide.release.resumption import find_outage
@@ -43,6 +42,7 @@ from responder.flag_services.api import Forbidden
 from responder.flag_services.rollback import ChangeUnconfirmed, FlagServiceUnavailable
 from responder.release.approvals import adoption, approve, new_step, split_without, step_to_advance
 from responder.release.desk import ReleaseDesk
+from runtime.settings import Settings
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractRelease, ContractStore
 from sinks.committing.lineage import open_lake

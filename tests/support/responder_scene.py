@@ -3,11 +3,11 @@
 from pathlib import Path
 
 from contracts.durations import MINUTE
-from pipeline.runtime.settings import Settings
 from responder.flag_services import flag_service
 from responder.notifications.notifier import Notifier
 from responder.policy import ResponsePolicy
 from responder.respond.process import ResponderConnections, ResponderProcess
+from runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
 from tests.support.kafka.memory_reader import MemoryReader

@@ -11,7 +11,7 @@ from ruamel.yaml import YAML
 
 from contracts.yaml import lines
 from operations.memory import gc_disabled
-from pipeline.decode import fast_reader
+from pipeline.validate import fast_reader
 
 _parsed: dict[str, bytes] = {}
 

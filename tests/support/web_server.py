@@ -13,7 +13,7 @@ from threading import Event
 from typing import NamedTuple
 
 from operations.serve.server import serving
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.waiting import until
 
 

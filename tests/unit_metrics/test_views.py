@@ -15,8 +15,8 @@ import pytest
 from contracts.errors import DamagedFile, LakeError, StorageUnavailable
 from contracts.fates import MARKS_OF_ALL_RELEASES
 from contracts.times import format_time
+from export.specs import EVENTS, FACTS
 from operations.live_facts import create_live_facts
-from operations.table_export.specs import EVENTS, FACTS
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import FileRef, Horizon
 from sinks.formats.tables import TABLES

@@ -11,7 +11,7 @@ from benchmarks.harness.testbed import start_testbed
 from benchmarks.speed.client_hosts import trials
 from benchmarks.speed.client_hosts.hosts import HOSTS, build_next
 from contracts.wire.columns import KINDS
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.client.topics import Topics
 from tests.support.kafka.brokers import ApacheKafka
 

@@ -17,7 +17,7 @@ from benchmarks.speed.outages.services import SERVICES
 from contracts.times import record_time
 from contracts.wire.columns import KINDS
 from examples.rollback_loop.model_server import model_server
-from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicTail
+from runtime.kafka.topic_reader import KafkaReader, TopicTail
 from tests.support import ROOT
 from tests.support.chaos.shipped import Processes
 from tests.support.deployment.deployment import Deployment

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from cli.console import ExitCode
 from cli.contracts import check_files, contracts_app
-from pipeline.flags.directory import read_flag_texts
+from pipeline.flag_files.directory import read_flag_texts
 from tests.support.cli_results import Run, complaint
 from tests.support.pipeline.records import EXAMPLE
 
@@ -172,7 +172,7 @@ def test_files_are_checked_although_no_broker_answers(
     flags: Path, contracts: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (flags / "a.yaml").write_text(LATE)
-    monkeypatch.setattr("pipeline.runtime.kafka.topics.TIMEOUT_S", 0.1)
+    monkeypatch.setattr("runtime.kafka.topics.TIMEOUT_S", 0.1)
     ended = contracts("check", "--kafka", "--as-of", "2026-06-20")
     assert ended.code == ExitCode.UNREACHABLE
     assert "error[decision-date]" in ended.out

@@ -12,7 +12,7 @@ import pytest
 import cli.query.cli
 from cli.query.cli import run_query
 from contracts.errors import DamagedFile, EvidenceError
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.compaction import MIN_FILES_TO_MERGE
 from sinks.storage import LocalStorage

@@ -9,7 +9,7 @@ import pytest
 
 from cli.query.cli import run_query
 from contracts.errors import EvidenceError
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from unit_metrics.lake.read_only import check_read_only

@@ -342,10 +342,10 @@ def test_a_lake_written_by_a_stricter_decoder_passes_the_audit(monkeypatch: pyte
     """That decoder refused some records that are accepted today. A missing valid record must still be reported."""
     odd = [outcome("u1", 2, cost=None), outcome("u1", 2, status="done"), b"\xef\xbb\xbf" + outcome("u1", 2)]
     with monkeypatch.context() as patch:
-        patch.setattr("pipeline.decode.spellings.SpellingReader.read", lambda *_: None)
-        patch.setattr("pipeline.decode.envelopes.BOM_UTF8", b"none")
+        patch.setattr("pipeline.validate.spellings.SpellingReader.read", lambda *_: None)
+        patch.setattr("pipeline.validate.envelopes.BOM_UTF8", b"none")
         strict = MODELS["outcome"].model_validate_json
-        patch.setattr("pipeline.decode.validator.read_event", lambda _kind, text: (strict(text), ()))
+        patch.setattr("pipeline.validate.validator.read_event", lambda _kind, text: (strict(text), ()))
         lab = Lab()
         open_lake(lab.storage, lambda: "lake")
         writer = lab.writer()

@@ -8,7 +8,7 @@ import pytest
 from contracts.flags import read_contracts
 from operations.dead_letters.advice import DeadLetterAdviser
 from operations.dead_letters.exposures import find_exposure_gap
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.dead_letters.letters import letter
 from tests.support.pipeline.decoding import decode, refusal
 from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, arrived, exposure, outcome

@@ -11,7 +11,7 @@ from contracts.errors import SettingsError
 from contracts.flags import ContractBook
 from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.decisions import ReplayJudge
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.dead_letters.lakes import begin_at, judge_of, lab_on_disk
 from tests.support.dead_letters.letters import letter
 from tests.support.pipeline.envelope_forms import CE_ID, FORMS

@@ -17,7 +17,7 @@ from operations.dead_letters.decisions import ReplayDecision
 from operations.dead_letters.reading import DeadLetterFilter, read_letters
 from operations.dead_letters.replay import find_replayed, replay_letters
 from operations.dead_letters.summary import ReplaySummary
-from pipeline.runtime.kafka.producer import OutgoingRecord
+from runtime.kafka.producer import OutgoingRecord
 from sinks.replay_ledger import ReplayLedger
 from tests.support.dead_letters.letters import letter, topics_with
 from tests.support.kafka.memory_reader import MemoryReader

@@ -13,8 +13,8 @@ from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.exposures import ExposureGap
 from operations.dead_letters.reading import DeadLetterFilter
 from operations.dead_letters.selection import select_letters
-from pipeline.runtime.settings import Settings
 from readout.observe.data_quality.orphans import count_orphans
+from runtime.settings import Settings
 from sinks.replay_ledger import ReplayLedger
 from tests.support.dead_letters.lakes import judge_of, lab_on_disk
 from tests.support.dead_letters.letters import topics_with

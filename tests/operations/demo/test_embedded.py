@@ -8,7 +8,7 @@ import pytest
 
 from contracts.errors import KafkaUnavailable
 from operations.demo.broker import broker_program, embedded_broker
-from pipeline.runtime.kafka.topics import await_brokers
+from runtime.kafka.topics import await_brokers
 
 
 @pytest.mark.embedded

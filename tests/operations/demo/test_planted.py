@@ -23,7 +23,7 @@ from operations.demo.planted import ARTICLE_UNIT, PlantedCounts, PlantedTraffic,
 from operations.demo.ramp import STAGES, RampStage
 from operations.demo.traffic import RESOLVED
 from operations.publishing import ANY_PARTITION, SyntheticMessage
-from pipeline.decode.decoder import BatchDecoder
+from pipeline.validate.decoder import BatchDecoder
 
 pytestmark = pytest.mark.nightly
 

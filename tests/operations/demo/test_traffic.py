@@ -17,7 +17,7 @@ from operations.demo.demo import EXAMPLE
 from operations.demo.traffic import EventFactory, HarmName, LiveTraffic, PlantedHarm, encode
 from operations.dev.starter import StarterFlag
 from operations.publishing import SyntheticMessage
-from pipeline.decode.decoder import BatchDecoder
+from pipeline.validate.decoder import BatchDecoder
 
 NOW: Final = 1_780_000_000_000_000
 SECOND: Final = 1_000_000

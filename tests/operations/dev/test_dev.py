@@ -18,10 +18,10 @@ from operations.dev.event_log import EventLog
 from operations.dev.sample_release import SampleRelease
 from operations.dev.session import DevOptions, DevSession
 from operations.dev.starter import StarterFlag
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
 from responder.flag_services.flagd import FlagdFile
 from responder.flag_services.rollback import RollbackRequest
+from runtime.clock import Clock
+from runtime.settings import Settings
 from tests.support.commands import run
 from tests.support.pipeline.lab import NOON, arrived, exposure, outcome
 from tests.support.signals.example import SIGNAL

@@ -17,7 +17,7 @@ from contracts.wire.positions import PositionSet, parse_position
 from operations.doctor.diagnosis import diagnose, run_checks
 from operations.doctor.findings import EXPLANATIONS, DoctorFinding, DoctorReport, SampleShare
 from operations.doctor.sample import resolved_refusals
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.replay_ledger import ReplayLedger
 from sinks.storage import open_storage

@@ -11,7 +11,7 @@ from contracts.errors import KafkaError
 from contracts.flags import load_contract
 from contracts.records import Record
 from operations.doctor.findings import EXPLANATIONS
-from pipeline.runtime.kafka.topic_reader import OffsetSpan
+from runtime.kafka.topic_reader import OffsetSpan
 from tests.support.doctor_faults import FAULTS, lost, no_false, renamed, to, without_flag
 from tests.support.doctor_traffic import (
     BEGIN,

@@ -21,9 +21,9 @@ from operations.doctor.diagnosis import run_checks
 from operations.doctor.findings import EXPLANATIONS, DoctorFinding
 from operations.doctor.sample import SampleLimits, take_sample
 from pipeline.checks.retention_watch import known_shortfalls
-from pipeline.runtime.kafka.topic_checks import TopicDescription, topic_problems
-from pipeline.runtime.kafka.topic_reader import OffsetSpan
-from pipeline.runtime.settings import Settings
+from runtime.kafka.topic_checks import TopicDescription, topic_problems
+from runtime.kafka.topic_reader import OffsetSpan
+from runtime.settings import Settings
 from sinks.storage import open_storage
 from tests.support.doctor_faults import FAULTS, lost, no_false, renamed, to
 from tests.support.doctor_traffic import (

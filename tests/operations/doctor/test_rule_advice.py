@@ -13,8 +13,8 @@ from contracts.flags import ContractBook, load_contract
 from contracts.times import format_time
 from operations.doctor.findings import DoctorNote, NotChecked
 from operations.doctor.sample import SampleLimits, take_sample
-from pipeline.runtime.settings import Settings
 from readout.show import signal_words as words
+from runtime.settings import Settings
 from signals.backtest import BacktestEvents, backtest_rule
 from signals.backtest.store import ObservationStore
 from signals.rules.detector import TimeRange

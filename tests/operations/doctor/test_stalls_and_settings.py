@@ -7,7 +7,7 @@ import pytest
 from contracts.durations import DAY, HOUR
 from operations.doctor.diagnosis import run_checks
 from operations.doctor.findings import NotChecked
-from pipeline.runtime.kafka.topic_checks import TopicProblem
+from runtime.kafka.topic_checks import TopicProblem
 from tests.support.doctor_traffic import BEGIN, CONTRACT, examined, healthy, topics_of
 
 CANARY = replace(CONTRACT, states=(("canary", BEGIN),))

@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.errors import LakeError
-from pipeline.runtime.clock import Clock
+from runtime.clock import Clock
 from sinks.committing import manifest
 from sinks.maintenance import forgetting, takeover
 from sinks.storage import LocalStorage

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from contracts.errors import ContractError, EvidenceError, ReadoutAborted
-from operations.readouts.isolation.processes import MAX_IDLE_MEMORY, MEMORY_RESERVE, ReadoutProcesses
+from operations.readout_jobs.isolation.processes import MAX_IDLE_MEMORY, MEMORY_RESERVE, ReadoutProcesses
 from tests.support import ROOT
 from tests.support.waiting import until
 from unit_metrics.tasks.limits import DISK, memory_left_in
@@ -139,7 +139,7 @@ def write_files(count):
 @pytest.mark.nightly
 def test_a_long_readout_is_killed_only_if_it_makes_no_progress(processes, monkeypatch):
     processes.run("a", partial(write_files, 0))
-    monkeypatch.setattr("operations.readouts.isolation.processes._MAX_STALL_S", 2)
+    monkeypatch.setattr("operations.readout_jobs.isolation.processes._MAX_STALL_S", 2)
     assert processes.run("a", partial(write_files, 25)) == 25
     with pytest.raises(ReadoutAborted, match="has made no progress"):
         processes.run("a", hang)
@@ -155,7 +155,7 @@ def finish_remote_tasks(count):
 @pytest.mark.nightly
 def test_tasks_that_finish_on_a_cluster_count_as_progress(processes, monkeypatch):
     processes.run("a", partial(finish_remote_tasks, 0))
-    monkeypatch.setattr("operations.readouts.isolation.processes._MAX_STALL_S", 2)
+    monkeypatch.setattr("operations.readout_jobs.isolation.processes._MAX_STALL_S", 2)
     assert processes.run("a", partial(finish_remote_tasks, 25)) == 25
 
 
@@ -203,7 +203,7 @@ def test_stopping_ends_a_running_readout_silently(processes, caplog):
 @pytest.mark.nightly
 def test_a_busy_child_does_not_outlive_a_killed_parent():
     code = (
-        "import os, signal, threading; from operations.readouts.isolation.processes import ReadoutProcesses as P"
+        "import os, signal, threading; from operations.readout_jobs.isolation.processes import ReadoutProcesses as P"
         "; p = P(1, None)"
         "; print(p.run('a', os.getpid), flush=True); threading.Timer(0.3, signal.raise_signal, [9]).start()"
         "; p.run('a', signal.pause)"

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from contracts.errors import KafkaUnavailable
 from contracts.records import TopicOffsets
 from operations.relay import source_ends
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.waiting import until
 
 OFFSETS = TopicOffsets("id", 1, {0: 0}, {0: 7})

@@ -17,7 +17,7 @@ from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import encode_event
 from operations.source_files.fields import EventEntry
 from operations.source_files.mapping import SourceMapping
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
 from tests.support.relay import records
 from tests.support.relay.records import (

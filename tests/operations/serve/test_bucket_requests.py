@@ -5,11 +5,11 @@ from functools import partial
 import pytest
 
 from contracts.durations import HOUR, MINUTE
-from operations.readouts.fingerprint import read_fingerprint
-from operations.readouts.isolation.processes import ReadoutProcesses
+from operations.readout_jobs.fingerprint import read_fingerprint
+from operations.readout_jobs.isolation.processes import ReadoutProcesses
 from operations.serve.content import CatalogReader, render_readout
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
+from runtime.clock import Clock
+from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.health_reader import HealthReader
 from sinks.storage import open_storage

@@ -7,7 +7,7 @@ import pytest
 
 from contracts.durations import HOUR
 from contracts.errors import StorageUnavailable
-from pipeline.runtime.clock import Clock
+from runtime.clock import Clock
 from sinks.storage import LocalStorage, open_storage
 from sinks.worker_reports import RulesReport, write_report
 from tests.support.lake.compacting import copy_lake

@@ -11,14 +11,14 @@ import pytest
 from contracts.durations import HOUR, MINUTE
 from contracts.errors import DamagedFile, ReadoutAborted, SettingsError, StorageUnavailable
 from contracts.flags import load_contract
-from operations.readouts.isolation.processes import ReadoutProcesses
+from operations.readout_jobs.isolation.processes import ReadoutProcesses
 from operations.serve.content import RenderedReadout
 from operations.serve.server import require_login
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
 from readout.show.web.overview import FlagRow
 from readout.show.web.site import flag_link
 from responder.notifications import updates
+from runtime.clock import Clock
+from runtime.settings import Settings
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
@@ -146,7 +146,7 @@ def test_the_old_page_is_served_during_a_refresh(lake: Path, readouts: Readouts,
     with served(lake) as address:
         assert "Updated " in get(address + "answers").text
         readouts.may_finish.clear()
-        monkeypatch.setattr("operations.readouts.freshness.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readout_jobs.freshness.MAX_AGE", 0)
         monkeypatch.setattr("operations.serve.cache.CachedResult.staleness", 61)
         until(lambda: get(address + "answers") and len(readouts.calls) == 2, 30, "a refresh")
         assert "computation 1." in get(address + "answers").text
@@ -188,7 +188,7 @@ def test_a_first_readout_that_takes_long_holds_up_no_page(lake: Path, readouts: 
 def test_a_starting_server_leaves_a_process_to_small_flags(lake: Path, readouts: Readouts, monkeypatch) -> None:
     readouts.durations = dict.fromkeys(["answers", "large", "larger"], 60)
     rows = dict.fromkeys(readouts.durations, 10**8) | {"small": 10**7}
-    monkeypatch.setattr("operations.readouts.inputs.count_recent_rows", lambda *_: rows)
+    monkeypatch.setattr("operations.readout_jobs.inputs.count_recent_rows", lambda *_: rows)
     add_flags(lake, "large", "larger", "small")
     readouts.may_finish.clear()
 
@@ -209,7 +209,7 @@ def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, mo
         until(lambda: "Computing…" not in get(address).text, 30, "all readouts")
         readouts.may_finish.clear()
         readouts.calls.clear()
-        monkeypatch.setattr("operations.readouts.freshness.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readout_jobs.freshness.MAX_AGE", 0)
         for key in readouts.durations:
             until(lambda key=key: "Refreshing, started" in get(address + key).text, 30, "the note")
         until(lambda: "The last hour</a> is live" in get(address + "large").text, 30, "the last hour")
@@ -244,7 +244,7 @@ def test_a_page_outlives_an_aborted_refresh(lake: Path, readouts: Readouts, monk
     with served(lake) as address:
         get(address + "answers")
         readouts.error = ReadoutAborted("it was killed")
-        monkeypatch.setattr("operations.readouts.freshness.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readout_jobs.freshness.MAX_AGE", 0)
         until(lambda: "refresh has failed: it was killed" in get(address + "answers").text, 30, "the note")
         assert "computation 1." in get(address + "answers").text
 
@@ -319,7 +319,7 @@ def test_a_cached_page_is_served_during_an_outage_but_not_after_damage(
     with served(lake) as address:
         get(address + "answers")
         readouts.error = StorageUnavailable("no answer")
-        monkeypatch.setattr("operations.readouts.freshness.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readout_jobs.freshness.MAX_AGE", 0)
         until(lambda: "refresh has failed: no answer" in get(address + "answers").text, 30, "the note")
         readouts.error = DamagedFile("a file is missing")
         until(lambda: get(address + "api/readouts/answers") == (503, '{"error": "a file is missing"}'), 30, "the error")

@@ -10,7 +10,7 @@ from contracts.times import to_microseconds
 from operations.doctor.diagnosis import run_checks
 from operations.doctor.findings import NotChecked
 from pipeline.checks.retention_watch import RetentionWatch, known_shortfalls
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.retention import RetentionPolicy

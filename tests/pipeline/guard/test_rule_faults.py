@@ -10,8 +10,8 @@ from contracts.errors import StorageUnavailable
 from contracts.flags import ContractBook, load_contract
 from pipeline.guard.rule_scheduler import RuleScheduler
 from pipeline.guard.signal_publisher import SignalPublisher
-from pipeline.runtime.background_job import BackgroundJob
-from pipeline.runtime.settings import Settings
+from runtime.background_job import BackgroundJob
+from runtime.settings import Settings
 from signals.rule_progress import read_progress
 from signals.rules.comparison import WorseByDetector
 from signals.rules.gross_harm import GrossHarmDetector

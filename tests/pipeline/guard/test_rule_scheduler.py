@@ -9,7 +9,7 @@ from contracts.durations import SECOND
 from contracts.flags import ContractBook, load_contract
 from pipeline.guard.rule_scheduler import RuleScheduler
 from pipeline.guard.signal_publisher import SignalPublisher
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from signals.evaluation.windows import WindowEvaluator
 from signals.rule_progress import read_progress
 from signals.rules.segment_harm import SegmentHarmDetector

@@ -8,10 +8,10 @@ import pytest
 from contracts.durations import MINUTE
 from contracts.errors import StorageUnavailable
 from contracts.flags import ContractBook, load_contract
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.guard.guardrail_watch import STALL_TIMEOUT, GuardrailWatch
 from pipeline.guard.signal_publisher import SignalPublisher
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
+from runtime.settings import Settings
 from signals.signal import Signal
 from signals.store import SignalStore
 from tests.support.deployment.deployment import guardrail

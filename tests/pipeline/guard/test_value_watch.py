@@ -10,11 +10,11 @@ import pytest
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import ContractBook, load_contract
 from contracts.times import format_time
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.guard.signal_publisher import SignalPublisher
 from pipeline.guard.value_watch import ValueWatch
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
+from runtime.clock import Clock
+from runtime.settings import Settings
 from signals.store import SignalStore
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import FLAG, NOON, arrived

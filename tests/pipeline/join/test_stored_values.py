@@ -8,7 +8,7 @@ from contracts.flags import ContractBook
 from operations.dead_letters.decisions import replay_headers
 from operations.dead_letters.lake_letters import LakeLetters
 from operations.dead_letters.reading import DeadLetterFilter
-from pipeline.decode.decoder import BatchDecoder
+from pipeline.validate.decoder import BatchDecoder
 from tests.support.dead_letters.lakes import lab_on_disk
 from tests.support.pipeline.lab import HOUR, NOON, Lab, arrived, contract, exposure, outcome
 

@@ -7,14 +7,14 @@ import pytest
 
 from contracts.durations import DAY, HOUR
 from contracts.flags import ContractBook
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.intake import DECODE_WAIT, FetchIntake
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions, TopicFetches
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.fetch import PartitionFetch
-from pipeline.runtime.settings import Settings
 from pipeline.schedule.triggers import BufferLimits
 from pipeline.telemetry.metrics import WorkerMetrics
+from pipeline.validate.decoder import BatchDecoder
+from runtime.clock import Clock
+from runtime.kafka.fetch import PartitionFetch
+from runtime.settings import Settings
 from tests.support.kafka.batches import batch_of, values
 from tests.support.pipeline.lab import FLAG, NOON, TOPICS, Lab, contract, outcome
 from tests.support.pipeline.worker_states import worker

@@ -10,14 +10,14 @@ from faust.types import TP
 from contracts.errors import KafkaUnavailable
 from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions import owned as owned_partitions
 from pipeline.partitions.confirmed_clock import ConfirmedClock
 from pipeline.partitions.owned import OwnedPartitions
 from pipeline.partitions.reader import PartitionOptions
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import Settings
+from pipeline.validate.decoder import BatchDecoder
 from pipeline.write.dead_letters import DeadLetterFactory
+from runtime.clock import Clock
+from runtime.settings import Settings
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import TOPICS
 

@@ -8,11 +8,11 @@ from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER
 from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.wire.partitioners import crc32_partition, murmur2_partition
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.reader import PartitionOptions, PartitionReader
-from pipeline.runtime.kafka.fetch import FetchPart
-from pipeline.runtime.kafka.producer import OutgoingRecord
+from pipeline.validate.decoder import BatchDecoder
 from pipeline.write.dead_letters import DeadLetterFactory
+from runtime.kafka.fetch import FetchPart
+from runtime.kafka.producer import OutgoingRecord
 from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, arrived, contract, exposure, new_partition, outcome
 
 PARTITIONS: Final = 4

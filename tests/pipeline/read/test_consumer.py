@@ -15,8 +15,8 @@ from faust.types import TP
 from pipeline.read import consumer
 from pipeline.read.consumer import END_REPORT_INTERVAL_MS, MESSAGE_BYTES, group_fetches, make_app
 from pipeline.read.faust_driver import driver
-from pipeline.runtime.kafka.fetch import PartitionFetch
-from pipeline.runtime.settings import Settings
+from runtime.kafka.fetch import PartitionFetch
+from runtime.settings import Settings
 from tests.support.kafka.batches import batch_of, values
 
 HERE: Final = TP("exposures", 0)

@@ -20,9 +20,9 @@ from pipeline.read.continuity import (
     lost_offsets_error,
     partition_count,
 )
-from pipeline.runtime.kafka import topics
-from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
+from runtime.kafka import topics
+from runtime.settings import Settings
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.pipeline.lab import contract

@@ -4,7 +4,6 @@ from typing import Any, Final
 
 import pytest
 
-from pipeline.runtime.settings import Settings
 from pipeline.schedule.triggers import (
     CLOSE_STEP_ROWS,
     close_interval,
@@ -12,6 +11,7 @@ from pipeline.schedule.triggers import (
     close_step,
     rows_due,
 )
+from runtime.settings import Settings
 from sinks.committing.manifest import Horizon, Manifest, SegmentRef, TopicState
 from tests.support.pipeline.lab import HOUR, NOON
 

@@ -4,9 +4,9 @@ from typing import Final
 
 import pytest
 
-from pipeline.runtime.kafka.fetch import PartitionFetch
 from pipeline.telemetry.health import MAX_FETCH_SILENCE, MAX_TAKEOVER_TIME, overdue_after, why_not_ready
 from pipeline.write.partition_buffer import PartitionBuffer
+from runtime.kafka.fetch import PartitionFetch
 from tests.support.pipeline.worker_states import MINUTE, MONO, SECOND, partition, worker
 
 INTERVAL: Final = MINUTE  # between the checkpoints of `worker`

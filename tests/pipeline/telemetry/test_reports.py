@@ -4,7 +4,7 @@ import pytest
 
 from contracts.durations import DAY, HOUR
 from contracts.times import to_datetime
-from operations.table_export.lake_state import LakeState
+from export.lake_state import LakeState
 from pipeline.telemetry.reports import WorkerReporter
 from signals.rule_progress import RuleProgress
 from sinks.guard_chain import ChainRecords, assess_health, rules_link

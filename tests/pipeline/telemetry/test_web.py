@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from operations.demo.broker import free_port
-from pipeline.runtime.monitor import CONTENT_TYPE
-from pipeline.runtime.web_server import MAX_CONNECTIONS, WebServer
 from pipeline.telemetry.health import DiskSpace, WorkerState
 from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.telemetry.web import worker_pages
 from pipeline.write.partition_buffer import PartitionBuffer
+from runtime.monitor import CONTENT_TYPE
+from runtime.web_server import MAX_CONNECTIONS, WebServer
 from tests.support.pipeline.lab import TOPICS
 from tests.support.pipeline.worker_states import MONO, partition, worker
 
@@ -106,7 +106,7 @@ async def test_a_thousand_half_sent_requests_take_few_connections_and_one_log_li
 
 @pytest.mark.asyncio
 async def test_a_client_that_is_too_slow_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pipeline.runtime.web_server.CLIENT_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("runtime.web_server.CLIENT_TIMEOUT_S", 0.05)
     async with serving() as port, clients(port, 1) as readers:
         await closed(readers, 1)
 

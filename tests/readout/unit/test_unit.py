@@ -15,11 +15,11 @@ from contracts.errors import UnknownUnit
 from contracts.fates import UNJOINED_REASONS
 from contracts.wire.partitioners import murmur2_partition
 from operations.serve.content import render_unit
-from pipeline.runtime.settings import Settings
 from readout.observe.unit.path import explain_unknown_unit
 from readout.show.unit_words import headline, metric_value
 from readout.show.web.unit import unit_page
 from readout.unit_result import REASONS, PathOfUnit
+from runtime.settings import Settings
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy

@@ -8,7 +8,7 @@ import pytest
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flag_files.exclusions import AttributeValue
-from pipeline.flags.in_use import FlagsInUse
+from pipeline.flag_files.in_use import FlagsInUse
 from readout.decide.explain.release_steps import UNAPPROVED
 from responder.flag_services import flag_service
 from responder.release.approvals import StepNotPossible

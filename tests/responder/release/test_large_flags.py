@@ -16,9 +16,9 @@ from contracts.durations import HOUR, MINUTE, SECOND
 from contracts.errors import EvidenceError
 from contracts.times import to_datetime, to_microseconds
 from contracts.wire.positions import PositionSet
-from operations.readouts.compute import ComputedReadout, compute_readout, compute_to_store, stored_readout
-from operations.readouts.reuse import find_comparison
-from operations.readouts.stored import MIN_STORED_COST, read_stored, stored_name
+from operations.readout_jobs.compute import ComputedReadout, compute_readout, compute_to_store, stored_readout
+from operations.readout_jobs.reuse import find_comparison
+from operations.readout_jobs.stored import MIN_STORED_COST, read_stored, stored_name
 from operations.serve.content import render_readout
 from readout.decide.explain import explanation
 from readout.show.web.page import page
@@ -150,7 +150,7 @@ def test_the_server_uses_it_and_the_command_readout_only_on_request(release, mon
         output = CliRunner().invoke(app, [release.flag.key, "--json", *options], catch_exceptions=False).output
         return sum(json.loads(output)["units"].values())
 
-    monkeypatch.setattr("pipeline.runtime.clock.Clock.now", lambda _: release.now)
+    monkeypatch.setattr("runtime.clock.Clock.now", lambda _: release.now)
     release.serve(0.5, 10)
     assert [units(), units("--max-age", "29m"), units("--max-age", "31m")] == [510, 510, 500]
     for experiment in (None, "test"):
@@ -314,7 +314,7 @@ def test_only_a_slow_comparison_is_stored(release):
     ("is_stored", "quick_rows", "has_figures"), [(True, 0, True), (False, 1_000, True), (False, 999, False)]
 )
 def test_an_exclusion_with_a_reason_waits_for_no_readout(release, monkeypatch, is_stored, quick_rows, has_figures):
-    monkeypatch.setattr("operations.readouts.reuse.MAX_QUICK_ROWS", quick_rows)
+    monkeypatch.setattr("operations.readout_jobs.reuse.MAX_QUICK_ROWS", quick_rows)
     if not is_stored:
         release.storage.delete(stored_name(release.flag.key))
     said = release.run("exclude", "plan=enterprise", "--why", "a complaint", "--yes")

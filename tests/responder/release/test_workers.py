@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 
-from operations.readouts.local_flag import local_flag_file
-from pipeline.flags.in_use import FlagsInUse, known_flags
+from operations.readout_jobs.local_flag import local_flag_file
+from pipeline.flag_files.in_use import FlagsInUse, known_flags
 from sinks.committing.contract_store import ContractStore
 from tests.support.flag_services.splits import FlagdFlag
 from tests.support.rehearsal import ScriptedRehearsal

@@ -2,7 +2,7 @@
 
 import pytest
 
-from operations.readouts.compute import ComputedReadout
+from operations.readout_jobs.compute import ComputedReadout
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import ScriptedRehearsal
 

@@ -7,14 +7,14 @@ from msgspec.structs import replace
 
 from contracts.durations import HOUR, MINUTE
 from contracts.times import to_microseconds
-from operations.readouts.compute import ComputedReadout, compute_in_child
-from operations.readouts.isolation.processes import ReadoutProcesses
-from pipeline.flags.in_use import FlagsInUse
-from pipeline.runtime.settings import Settings
+from operations.readout_jobs.compute import ComputedReadout, compute_in_child
+from operations.readout_jobs.isolation.processes import ReadoutProcesses
+from pipeline.flag_files.in_use import FlagsInUse
 from readout.decide.explain import explanation
 from readout.result import ReasonRow, SignalRow
 from responder.notifications.notifier import Notifier
 from responder.rollbacks.state import Rollback
+from runtime.settings import Settings
 from signals.responses import RollbackRecord
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake

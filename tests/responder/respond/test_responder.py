@@ -8,9 +8,9 @@ from contracts.durations import HOUR, MINUTE
 from contracts.times import format_time
 from evidence_client import Assignment, Evidence, MemoryPublisher
 from operations.demo.broker import free_port
-from pipeline.runtime.monitor import ProcessMonitor
 from responder.flag_services import flag_service
 from responder.respond.metrics import RESPONDER_METRICS, ResponderHealth
+from runtime.monitor import ProcessMonitor
 from signals.responses import RollbackReader
 from sinks.storage import open_storage
 from tests.support.flag_services.apis import growthbook, webhook

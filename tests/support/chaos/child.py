@@ -25,20 +25,20 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import pipeline.guard.rule_scheduler
-import pipeline.runtime.kafka.producer
 import pipeline.schedule.scheduler
 import pipeline.schedule.upkeep
 import pipeline.worker
 import pipeline.write.checkpoint
+import runtime.kafka.producer
 import sinks.formats.flag_groups
 import sinks.storage.local
 from cli.main import command
 from contracts.errors import KafkaUnavailable, StorageUnavailable
 from pipeline.partitions.reader import PartitionReader
 from pipeline.read.consumer import WholeFetchConsumer
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import load
 from pipeline.write.partition_buffer import PartitionBuffer
+from runtime.clock import Clock
+from runtime.settings import load
 from signals.evaluation.windows import WindowEvaluator
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.compaction import TableCompactor
@@ -171,7 +171,7 @@ def _inject_faults() -> None:
             setattr(sinks.formats.flag_groups, name, int(variables["CHAOS_LARGE_ROWS"]))
     if "CHAOS_HURRY" in variables:
         setattr(pipeline.schedule.scheduler, "RETRY_S", RETRY_S)  # noqa: B010  # it is Final
-        setattr(pipeline.runtime.kafka.producer, "RETRY_S", RETRY_S)  # noqa: B010
+        setattr(runtime.kafka.producer, "RETRY_S", RETRY_S)  # noqa: B010
         setattr(pipeline.schedule.upkeep, "RECHECK_S", 1.0)  # noqa: B010
         setattr(pipeline.schedule.upkeep, "RELOAD_S", 1.0)  # noqa: B010
 

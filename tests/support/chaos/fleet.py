@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
-from pipeline.runtime.settings import PREFIX
+from runtime.settings import PREFIX
 from tests.support import ROOT
 from tests.support.chaos.points import Plan
 from tests.support.commands import PYTHONPATH, environment

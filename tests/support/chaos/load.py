@@ -22,7 +22,7 @@ from contracts.dead_letters import TIMESTAMP_HEADER
 from contracts.times import format_time
 from contracts.wire.partitioners import murmur2_partition
 from operations.publishing import SyntheticMessage
-from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
+from runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from tests.support.deployment.deployment import Deployment
 
 MS: Final = 1_000

@@ -8,8 +8,8 @@ from confluent_kafka import Consumer, TopicPartition
 
 from contracts.wire.columns import KINDS
 from evidence_client import KafkaPublisher, Kind
-from pipeline.runtime.kafka import topics
-from pipeline.runtime.settings import Settings
+from runtime.kafka import topics
+from runtime.settings import Settings
 from tests.support.pipeline.records import CONTRACT
 
 PARTITIONS: Final = 12

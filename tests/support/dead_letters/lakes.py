@@ -6,8 +6,8 @@ from typing import cast
 from contracts.flags import ContractBook
 from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection
 from operations.dead_letters.decisions import ReplayJudge
-from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
+from runtime.settings import Settings
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import TopicState
 from sinks.storage import LocalStorage

@@ -19,9 +19,9 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.flags import read_contracts
 from contracts.wire.columns import KINDS
 from operations.publishing import SyntheticMessage, publish
-from pipeline.runtime.kafka import topics
-from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
-from pipeline.runtime.settings import Settings
+from runtime.kafka import topics
+from runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
+from runtime.settings import Settings
 from signals.signal import Signal
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest

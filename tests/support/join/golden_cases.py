@@ -16,7 +16,7 @@ import pyarrow as pa
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
 from contracts.times import parse_time
-from pipeline.decode.decoder import BatchDecoder
+from pipeline.validate.decoder import BatchDecoder
 from tests.support import ROOT
 from tests.support.join.chain import Chain
 from tests.support.join.events import HOUR, SECOND, Event, events_of

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from pipeline.decode import event_batch, fast_reader, spellings
 from pipeline.join import close, fates, parts, selection
+from pipeline.validate import event_batch, fast_reader, spellings
 from pipeline.write import segment_plans, staging
 from sinks.committing import archives
 from sinks.formats import file_index, flag_groups, parquet, segments

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Final
 
 from contracts.errors import KafkaUnavailable
-from pipeline.runtime.kafka.topics import await_brokers
+from runtime.kafka.topics import await_brokers
 from tests.support.kafka.certificates import Certificates, make_certificates
 
 POM: Final = Path(__file__).with_name("pom.xml")

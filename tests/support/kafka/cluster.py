@@ -3,7 +3,7 @@
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
-from pipeline.runtime.kafka.topics import await_brokers
+from runtime.kafka.topics import await_brokers
 from tests.support.kafka.brokers import ApacheKafka, reserved_port
 
 

@@ -15,13 +15,13 @@ from operations.audit.report import AuditReport
 from operations.audit.topics import AuditedTopics
 from operations.local_worker import LocalWorker
 from operations.topics.adoption import TopicAdoption
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.join.copy_barrier import CopyBarrier, ReadProgress
 from pipeline.join.watermark import END_TTL
 from pipeline.read.continuity import check_continuity, initial_topic_state
-from pipeline.runtime.end_marks import has_reached
-from pipeline.runtime.kafka.producer import OutgoingRecord
+from pipeline.validate.decoder import BatchDecoder
 from pipeline.write.checkpoint import CloseMode, first_manifest
+from runtime.end_marks import has_reached
+from runtime.kafka.producer import OutgoingRecord
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests, open_lake
 from sinks.storage import open_storage

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from contracts.records import Record
-from pipeline.runtime.kafka.topic_reader import OffsetSpan
+from runtime.kafka.topic_reader import OffsetSpan
 
 
 @dataclass(slots=True)

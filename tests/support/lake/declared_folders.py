@@ -20,9 +20,20 @@ from sinks.storage.bucket import BucketStorage
 from tests.support.lake.memory_storage import MemoryStorage
 
 _DECLARED: Final = frozenset({*Folder, LAKE_FILE})
-_PRODUCT: Final = ("cli.", "operations.", "pipeline.", "readout.", "responder.", "signals.", "sinks.", "unit_metrics.")
+_PRODUCT: Final = (
+    "cli.",
+    "export.",
+    "operations.",
+    "pipeline.",
+    "readout.",
+    "responder.",
+    "runtime.",
+    "signals.",
+    "sinks.",
+    "unit_metrics.",
+)
 _WRITES_ANY_NAME: Final = (
-    "operations.table_export.",  # its destination is no lake
+    "export.",  # its destination is no lake
     "sinks.formats.",  # their callers choose the names, and may be tests
 )
 

@@ -12,7 +12,7 @@ import pyarrow.parquet as pq
 from packaging.version import Version
 
 from operations.local_worker import LocalWorker
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.compaction import TableCompactor

@@ -9,7 +9,7 @@ import pyarrow as pa
 from contracts.durations import HOUR
 from contracts.flags import ContractBook
 from contracts.wire.columns import EVENT, Kind
-from pipeline.decode.decoder import BatchDecoder, DecodedBatch, Record, RecordRefusal
+from pipeline.validate.decoder import BatchDecoder, DecodedBatch, Record, RecordRefusal
 from tests.support.pipeline.records import BOOK, NOON
 
 MAX_FUTURE: Final = HOUR // 6

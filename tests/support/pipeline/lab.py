@@ -17,10 +17,10 @@ from contracts.records import Record
 from contracts.wire.columns import KINDS, Kind
 from operations.local_worker import LocalWorker
 from pipeline.join.close import DEFAULT_CLOSE_MEMORY
-from pipeline.runtime.kafka.producer import OutgoingRecord
-from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import CloseMode, first_manifest
 from pipeline.write.partition_buffer import PartitionBuffer
+from runtime.kafka.producer import OutgoingRecord
+from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest, TopicState
 from sinks.maintenance.compaction import TableCompactor

@@ -3,13 +3,13 @@
 from typing import Any, Final
 
 from contracts.flags import ContractBook
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.owned import OwnedPartition, TopicFetches
 from pipeline.partitions.reader import PartitionOptions, PartitionReader
-from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.telemetry.health import WorkerState
+from pipeline.validate.decoder import BatchDecoder
 from pipeline.write.dead_letters import DeadLetterFactory
 from pipeline.write.partition_buffer import PartitionBuffer
+from runtime.kafka.topic_checks import TopicProblem
 from tests.support.pipeline.lab import NOON, TOPICS, new_partition
 
 SECOND: Final = 1_000_000

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from confluent_kafka.admin import NewTopic
 
 from operations.relay.relay import Relay
-from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.ranges import read_ranges
-from pipeline.runtime.kafka.relay_progress import read_relay_progress
-from pipeline.runtime.kafka.topics import await_brokers, offsets_of
+from runtime.clock import Clock
+from runtime.kafka.ranges import read_ranges
+from runtime.kafka.relay_progress import read_relay_progress
+from runtime.kafka.topics import await_brokers, offsets_of
 from tests.support.relay.records import PROMPT
 
 CALLS = """\

@@ -6,7 +6,7 @@ from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import encode_event
 from operations.relay.sources import RelaySource
 from operations.source_files.fields import read_source_file
-from pipeline.runtime.settings import Settings
+from runtime.settings import Settings
 from tests.support.pages import ROOT
 from tests.support.relay.records import (
     message,

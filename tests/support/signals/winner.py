@@ -6,7 +6,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.flags import ContractBook
-from pipeline.decode.decoder import BatchDecoder
+from pipeline.validate.decoder import BatchDecoder
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of

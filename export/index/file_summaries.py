@@ -1,0 +1,231 @@
+"""What the export remembers of each file of the lake: sums of hashes by hour, and the traits of its calls."""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from functools import cached_property, lru_cache
+from typing import Final, NamedTuple
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from contracts.durations import DAY, HOUR
+from export.index.record_hashes import Hasher, RecordMark, Records, with_event_columns
+from export.rows.file_rows import FileRows, hours_of_rows
+from export.rows.request_rules import CallRecords, Trait
+from export.specs import EVENTS, FACTS, PROBLEMS
+from sinks.committing.manifest import FileRef, SegmentRef
+from sinks.formats.arrays import Booleans, Integers, is_run_start
+from sinks.formats.tables import day_of, read_table_file
+from sinks.snapshot import LakeSnapshot
+from sinks.storage import Storage
+from sinks.time_selection import event_times_of
+from unit_metrics.lake.batches import combine_batches, filter_batch
+from unit_metrics.lake.decided_offsets import DECIDED_TABLES
+from unit_metrics.lake.segment_rows import SegmentRows
+
+LakeFile = FileRef | SegmentRef
+
+SUM: Final = np.dtype([("hour", "<u4"), ("part", "u1"), ("count", "<u4"), ("sum", "<u8")])
+"""The number of the rows of one `Part` in one hour, and the sum of their hashes. A close or compaction changes none."""
+
+Sums = npt.NDArray[np.void]
+
+
+class Part(IntEnum):
+    """Rows that are summed up."""
+
+    EVENTS = 0
+    VERSIONS = 1
+    CALLS = 2
+    """Exposures and call outcomes, and the versions that may replace them."""
+    UNPAIRED = 3
+    FACTS = 4
+    PROBLEMS = 5
+
+
+_MARKS_OF_PART: Final = {
+    Part.VERSIONS: RecordMark.HAS_VERSION,
+    Part.CALLS: RecordMark.IS_CALL | RecordMark.HAS_VERSION,
+    Part.UNPAIRED: RecordMark.IS_UNPAIRED,
+}
+
+
+class VersionedEvent(NamedTuple):
+    """What decides the windows of an event with a version: its flag, or else its name."""
+
+    flag_key: str | None
+    name: str | None
+
+
+class FileSummary(msgspec.Struct, frozen=True, array_like=True):
+    """A table file, or the open events of a segment."""
+
+    packed_sums: bytes
+    traits: dict[int, bytes]
+    """For each day, a list of `Trait`s. Most files have the same lists, so `decode_traits` reads each only once."""
+    versioned: dict[int, list[VersionedEvent]]
+    """For each hour with versions, their distinct events."""
+    days: list[int]
+    """The days of its events."""
+    flagless_outcomes: list[str]
+    """The names of its outcomes without a flag."""
+    flags_with_facts: list[str]
+    basis: str = ""
+    """What else its rows depend on: the statuses of its dead letters, or the tables that a segment overlaps."""
+
+    @property
+    def sums(self) -> Sums:
+        return np.frombuffer(self.packed_sums, SUM)
+
+
+@dataclass(frozen=True)
+class FileReader:
+    """Reads the files of a snapshot. Raises the errors of `read_table_file`."""
+
+    storage: Storage
+    snapshot: LakeSnapshot
+    hasher: Hasher
+
+    @cached_property
+    def rows(self) -> FileRows:
+        return FileRows(self.storage, self.snapshot)
+
+    def summarize(self, file: LakeFile, is_open: Booleans | None) -> tuple[FileSummary, Records]:
+        """Return a file's summary, and the hashes of its events. `is_open` selects the rows of a segment."""
+        traits = defaultdict[int, set[Trait]](set)
+        versioned = defaultdict[int, set[VersionedEvent]](set)
+
+        flagless_outcomes = set[str]()
+        flags_with_facts = set[str]()
+
+        def describe(calls: CallRecords, records: Records) -> None:
+            for day, trait in calls.traits_by_day():
+                traits[day].add(trait)
+            for hour, event in _versioned_events(calls.events.rows, records):
+                versioned[hour].add(event)
+            if isinstance(file, FileRef) and file.table == "unit_events":
+                flagless_outcomes.update(
+                    calls.events.rows["event"].filter(calls.events.is_outcome).unique().to_pylist()
+                )
+
+        records = self.hash_events(file, is_open, describe)
+        sums = [sum_events(records)]
+        for spec, part in ((FACTS, Part.FACTS), (PROBLEMS, Part.PROBLEMS)):
+            for rows in self.rows.read(spec, file) if isinstance(file, FileRef) else ():
+                sums.append(_sum_by_hour(part, hours_of_rows(rows), self.hasher.hash_rows(rows)))
+                if spec is FACTS:
+                    flags_with_facts.update(rows["flag_key"].unique().to_pylist())
+
+        totals = add_up(sums)
+        has_letters = isinstance(file, FileRef) and file.table != "events" and (totals["part"] == Part.PROBLEMS).any()
+        summary = FileSummary(
+            totals.tobytes(),
+            traits={day: msgspec.json.encode(sorted(of_day)) for day, of_day in traits.items()},
+            versioned={hour: sorted(events, key=repr) for hour, events in versioned.items()},
+            days=records.days,
+            flagless_outcomes=sorted(flagless_outcomes),
+            flags_with_facts=sorted(flags_with_facts),
+            basis=self.rows.ledger if has_letters else "",
+        )
+        return summary, records
+
+    def hash_events(
+        self, file: LakeFile, is_open: Booleans | None, describe: Callable[[CallRecords, Records], None] | None = None
+    ) -> Records:
+        """Return the hashes of a file's events, in their order. `describe` sees each batch of them."""
+        pieces = []
+        for rows in map(pa.table, combine_batches(self._read_events(file, is_open))):
+            calls = CallRecords(rows)
+            pieces.append(self.hasher.hash_events(rows, calls))
+            if describe:
+                describe(calls, pieces[-1])
+        return Records.concatenate(pieces)
+
+    def _read_events(self, file: LakeFile, is_open: Booleans | None) -> Iterator[pa.RecordBatch]:
+        if is_open is not None:
+            stored = ["record_partition" if name == "partition" else name for name in EVENTS.columns]
+            for rows in SegmentRows(self.storage, with_only(self.snapshot, {file.name})).read(stored):
+                yield filter_batch(rows.rename_columns([*EVENTS.columns]), is_open[: len(rows)])
+                is_open = is_open[len(rows) :]
+        elif isinstance(file, FileRef) and has_events(file):
+            for table in read_table_file(self.storage, file, EVENTS.columns):
+                yield from map(with_event_columns, table.to_batches())
+
+
+def sum_events(records: Records) -> Sums:
+    sums = [_sum_by_hour(Part.EVENTS, records.hour, records.content)]
+    for part, marks in _MARKS_OF_PART.items():
+        is_marked = records.content & marks.value > 0
+        sums.append(_sum_by_hour(part, records.hour[is_marked], records.content[is_marked]))
+    return np.concatenate(sums)
+
+
+def join_sums(pieces: Iterable[Sums]) -> Sums:
+    """Like `np.concatenate`, which takes 20 µs for each small array of this type."""
+    return np.frombuffer(b"".join(pieces), SUM)  # type: ignore[arg-type]
+
+
+def add_up(pieces: Iterable[Sums]) -> Sums:
+    """Return one row for each hour and part, in their order."""
+    sums = join_sums(pieces)
+    keys = sums["hour"].astype(np.int64) * len(Part) + sums["part"]
+    order = np.argsort(keys, kind="stable")
+    starts = np.flatnonzero(is_run_start(keys[order]))
+    totals = sums[order[starts]]
+    for name in ("count", "sum"):
+        totals[name] = np.add.reduceat(sums[name][order], starts)
+    return totals
+
+
+@lru_cache(maxsize=4_096)
+def decode_traits(encoded: bytes) -> frozenset[Trait]:
+    return msgspec.json.decode(encoded, type=frozenset[Trait])
+
+
+def has_events(file: LakeFile) -> bool:
+    return isinstance(file, SegmentRef) or file.table in {*DECIDED_TABLES, "unit_events"}
+
+
+def possible_hours(file: LakeFile, snapshot: LakeSnapshot) -> range:
+    """Return the hours in which a file may have rows, without reading it."""
+    if isinstance(file, SegmentRef):
+        first, last = file.min_event_time, file.max_event_time
+    elif file.table in {"facts", "refused"}:
+        first, last = day_of(file), day_of(file) + DAY - 1
+    else:
+        first, last = event_times_of(file, snapshot.fact_window)
+    return range(first // HOUR, last // HOUR + 1)
+
+
+def with_only(snapshot: LakeSnapshot, names: Collection[str]) -> LakeSnapshot:
+    return replace(
+        snapshot,
+        files=[file for file in snapshot.files if file.name in names],
+        segments=[(manifest, segment) for manifest, segment in snapshot.segments if segment.name in names],
+    )
+
+
+def _versioned_events(rows: pa.Table, records: Records) -> Iterator[tuple[int, VersionedEvent]]:
+    """Yield the events that have a version, each with its hour."""
+    has_version = records.content & RecordMark.HAS_VERSION.value > 0
+    if has_version.any():
+        versions = rows.select(["flag_key", "event"]).append_column("hour", pa.array(records.hour)).filter(has_version)
+        for row in versions.group_by(versions.column_names, use_threads=False).aggregate([]).to_pylist():
+            yield row["hour"], VersionedEvent(row["flag_key"], row["event"] if row["flag_key"] is None else None)
+
+
+def _sum_by_hour(part: Part, hours: Integers | npt.NDArray[np.uint32], hashes: npt.NDArray[np.unsignedinteger]) -> Sums:
+    first = int(hours.min(initial=2**32 - 1))
+    positions = hours.astype(np.int64) - first
+    counts = np.bincount(positions)
+    totals = np.zeros(len(counts), np.uint64)
+    np.add.at(totals, positions, hashes.astype(np.uint64))
+
+    used = np.flatnonzero(counts)
+    sums = np.empty(len(used), SUM)
+    sums["hour"], sums["part"], sums["count"], sums["sum"] = used + first, part, counts[used], totals[used]
+    return sums

@@ -1,0 +1,184 @@
+"""Reads calls from files of `events_once`, where copies and corrections are already resolved."""
+
+import pickle
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, Generic, TypeVar
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from contracts.durations import HOUR
+from contracts.errors import EvidenceError
+from contracts.flags import ROUTE_COLUMNS
+from contracts.metrics.request_fields import ABANDONED_FIELD
+from contracts.times import format_time
+from contracts.wire.markers import VERSION_MARKER
+from export.rows.call_rows import TEXTS
+from export.rows.calls import CallPiece, Outcomes
+from export.rows.request_rows import COPIED
+from export.rows.request_rules import NUMBERS, CallRecords, Reports, RequestRules, Trait
+from export.specs import EVENTS
+from sinks.formats.arrays import Booleans, Integers, to_microseconds
+from sinks.storage.temporary import translate_temporary_file_errors
+from unit_metrics.kernel.arrays import hash_texts
+from unit_metrics.kernel.call_outcomes import OutcomePreference, read_outcome_columns
+from unit_metrics.kernel.calls import NO_KEY, Attempts, keys_of_parts, read_reported_marks
+from unit_metrics.kernel.duplicates import rank_versions
+from unit_metrics.kernel.event_rows import ANY_VARIATION
+
+RECORDS_PER_SHARE: Final = 1_000_000
+"""More records are divided by their units, and wait in temporary files. Each record is read only once."""
+
+_OF_ATTEMPTS: Final = [*dict.fromkeys([*COPIED, *TEXTS])]
+_READ: Final = [
+    *_OF_ATTEMPTS,
+    *("kind", "event", "event_time", "values", "listed_calls", "fallback_used", "failed", "cancelled", "offset"),
+]
+_REPEATED: Final = ["flag_key", "variation", "kind", "event", "contract_version", *ROUTE_COLUMNS]
+
+_T = TypeVar("_T")
+
+
+class UnreadableHour(EvidenceError):
+    """A file of `events_once` is damaged, although its size and its digest are right."""
+
+    def __init__(self, hour: int) -> None:
+        super().__init__(f"cannot read the file of events_once for {format_time(hour * HOUR)}; delete it")
+        self.hour = hour
+
+
+class Shares(Generic[_T]):
+    """Divides pieces of data into shares, which wait in temporary files. Iterate over it for each share's pieces."""
+
+    def __init__(self, prefix: Path, count: int) -> None:
+        self.count = count
+        self._prefix = prefix
+        self._pieces = 0
+
+    def add(self, piece: _T, select: Callable[[_T, int, int], _T]) -> None:
+        """Store a piece. `select` returns its part in one share, given the share's number and the number of shares."""
+        for share in range(self.count):
+            part = piece if self.count == 1 else select(piece, share, self.count)
+            with translate_temporary_file_errors(), self._path(share, self._pieces).open("wb") as file:
+                pickle.dump(part, file, pickle.HIGHEST_PROTOCOL)
+        self._pieces += 1
+
+    def __iter__(self) -> Iterator[list[_T]]:
+        for share in range(self.count if self._pieces else 0):
+            paths = [self._path(share, piece) for piece in range(self._pieces)]
+            yield [pickle.loads(path.read_bytes()) for path in paths]  # noqa: S301 - this process wrote them
+            for path in paths:
+                path.unlink()
+
+    def _path(self, share: int, piece: int) -> Path:
+        return Path(f"{self._prefix}-{share}-{piece}")
+
+
+@dataclass(frozen=True)
+class CallReader:
+    """`read_hour` returns the content of an hour's file of `events_once`, or None."""
+
+    read_hour: Callable[[int], bytes | None]
+    rules: Mapping[str, RequestRules]
+    find_overused: Callable[[CallRecords], tuple[Booleans, Booleans]] | None = None
+    """Says which events' `request_key`, and which events' `named_request`, is in too many hours to link them."""
+
+    def read(self, hours: Collection[int], context: Collection[int], records: int, scratch: Path) -> Shares[CallPiece]:
+        """Read the calls of some hours, which have this many records, and divide them by their units.
+
+        Units with a call in these hours also get their calls of the hours in `context`. Raises UnreadableHour.
+        """
+        shares = Shares[CallPiece](scratch / "calls", records // RECORDS_PER_SHARE + 1)
+        for piece in self._read_pieces(hours, sorted({*context} - {*hours})):
+            shares.add(piece, CallPiece.share)
+        return shares
+
+    def _read_pieces(self, hours: Iterable[int], others: Sequence[int]) -> Iterator[CallPiece]:
+        units = [np.empty(0, np.int64)]
+        for hour in hours:
+            for piece in map(self._convert, self._read_rows(hour, None)):
+                units += [piece.attempts.unit, piece.outcomes.unit]
+                yield piece
+
+        active = np.unique(np.concatenate(units)) if others else units[0]
+        for hour in others if len(active) else ():
+            yield from map(self._convert, self._read_rows(hour, active))
+
+    def _read_rows(self, hour: int, units: Integers | None) -> Iterator[pa.Table]:
+        """Yield an hour's events, a row group at a time; only those of some sorted `units`, if given."""
+        try:
+            content = self.read_hour(hour)
+            if not content:
+                return
+            file = pq.ParquetFile(pa.BufferReader(content), read_dictionary=_REPEATED)
+            for group in range(file.num_row_groups):
+                is_kept = np.ones(file.metadata.row_group(group).num_rows, bool)
+                if units is not None:
+                    found = hash_texts(file.read_row_group(group, ["unit_id"], use_threads=False)["unit_id"])
+                    is_kept = units.take(units.searchsorted(found), mode="clip") == found
+                if is_kept.any():
+                    rows = file.read_row_group(group, _READ, use_threads=False)
+                    for name in {*_READ}.difference(rows.column_names):  # as in the files of version 0.14.0
+                        rows = rows.append_column(name, pa.nulls(len(rows), EVENTS.columns[name]))
+                    yield (rows if is_kept.all() else rows.filter(is_kept)).combine_chunks()
+        except (OSError, pa.ArrowInvalid) as error:
+            raise UnreadableHour(hour) from error
+
+    def _convert(self, rows: pa.Table) -> CallPiece:
+        calls = CallRecords(rows)
+        traits = calls.traits()
+        time = to_microseconds(rows["event_time"])
+        variation = np.where(calls.has_flag, calls.owner, ANY_VARIATION)
+        events: dict[str, Any] = {"time": time, "unit": calls.unit, "variation": variation}
+
+        request_key, named_request = calls.request_key, calls.named_request
+        if self.find_overused:  # such attempts are one request only within an hour, and such outcomes name no request
+            is_overused, names_overused = self.find_overused(calls)
+            request_key = np.where(is_overused, keys_of_parts(request_key, time // HOUR), request_key)
+            named_request = np.where(names_overused, NO_KEY, named_request)
+        attempts = Attempts(
+            **events,
+            arrival=time,
+            call_id=calls.call_id,
+            request_key=request_key,
+            marks=read_reported_marks(rows),
+            checksum=rows["offset"].to_numpy(),
+        )
+        is_attempt = calls.is_exposure & traits.where(self._is_attempt)
+
+        # The rules have chosen each value's source, so all outcomes get one preference.
+        counts = calls.reports & traits.map_to_integers(self._sources)
+        columns = read_outcome_columns(
+            calls.events, dict.fromkeys(calls.events.names.values, OutcomePreference.CALL_EVENT)
+        )
+        columns["faults"] *= counts & Reports.FAULTS > 0
+        columns |= {
+            name: np.where(counts & report > 0, calls.events.numbers(field), np.nan)
+            for name, (field, report) in NUMBERS.items()
+        }
+        columns |= {
+            "request_key": named_request,
+            "is_abandoned": (counts & Reports.ABANDONED > 0) & (calls.events.numbers(ABANDONED_FIELD) > 0),
+            "version": rank_versions(calls.events.numbers(VERSION_MARKER)),
+        }
+        lists = pc.if_else(counts & Reports.MODEL_CALLS > 0, rows["listed_calls"], None)
+
+        return CallPiece(
+            exposures=rows.select(_OF_ATTEMPTS).filter(is_attempt),
+            attempts=attempts.at(is_attempt),
+            reports=rows.select(TEXTS).append_column("listed_calls", lists).filter(counts > 0),
+            outcomes=Outcomes(**events, **columns).at(counts > 0),
+        )
+
+    def _is_attempt(self, *fields: object) -> bool:
+        trait = Trait._make(fields)
+        return trait.contract_version in self.rules and not self.rules[trait.contract_version].is_evaluation(trait)
+
+    def _sources(self, *fields: object) -> int:
+        trait = Trait._make(fields)
+        rules = self.rules.get(trait.contract_version)
+        return rules.sources.get(trait.event, 0) if rules else 0

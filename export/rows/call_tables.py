@@ -1,0 +1,57 @@
+"""Computes `requests` and `model_calls` together, since reading and pairing the calls is most of the work."""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.durations import HOUR
+from export.rows.call_reader import Shares
+from export.rows.call_rows import call_rows, describe_attempts, hash_outcomes
+from export.rows.calls import CallPiece, Calls
+from export.rows.file_rows import hours_of_rows
+from export.rows.request_rows import request_rows
+from export.rows.request_rules import RequestRules
+from export.specs import MODEL_CALLS, REQUESTS, TableSpec
+from unit_metrics.kernel.arrays import hash_rows
+
+
+def call_tables(
+    by_unit: Shares[CallPiece], hours: Collection[int], rules: Mapping[str, RequestRules], scratch: Path
+) -> Iterator[tuple[TableSpec, Iterable[pa.RecordBatch]]]:
+    """Yield each table with its rows of some hours. Read a table's rows before the next table."""
+    by_time = Shares[pa.Table](scratch / "attempts", by_unit.count)
+    paired = [np.empty(0, np.int64)]
+
+    def read_requests() -> Iterator[pa.RecordBatch]:
+        for calls in (Calls.of(pieces, rules) for pieces in by_unit):
+            paired.append(hash_outcomes(calls.paired.outcomes))
+            attempts = describe_attempts(calls)
+            by_time.add(_in_hours(attempts, np.maximum(attempts["time"].to_numpy() // HOUR, 1), hours), _share_by_time)
+            del attempts
+            requests = request_rows(calls)
+            yield from _in_hours(requests, hours_of_rows(requests), hours).to_batches()
+
+    def read_calls() -> Iterator[pa.RecordBatch]:
+        for pieces in by_time:
+            attempts = pa.concat_tables(pieces).unify_dictionaries().combine_chunks()
+            del pieces
+            if (orphans := attempts["orphan"].to_numpy()).any():  # another flag may have the attempt of such an outcome
+                attempts = attempts.filter(~np.isin(orphans, np.concatenate(paired)))
+            yield from call_rows(attempts, rules).to_batches() if len(attempts) else ()
+
+    requests = read_requests()
+    yield REQUESTS, requests
+    for _ in requests:  # its caller may not need that table
+        pass
+    yield MODEL_CALLS, read_calls()
+
+
+def _in_hours(rows: pa.Table, hour_of_row: np.ndarray, hours: Collection[int]) -> pa.Table:
+    is_wanted = np.isin(hour_of_row, [*hours])
+    return rows if is_wanted.all() else rows.filter(is_wanted)
+
+
+def _share_by_time(attempts: pa.Table, number: int, shares: int) -> pa.Table:
+    return attempts.filter((hash_rows(attempts["time"].to_numpy()) >> 32) % shares == number)

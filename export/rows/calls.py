@@ -1,0 +1,134 @@
+"""The attempts and call outcomes of some units, and which attempt each outcome belongs to. Pure."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Final, NamedTuple, Self
+
+import numpy as np
+import pyarrow as pa
+
+from export.rows.request_rules import RequestRules
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from unit_metrics.kernel.arrays import Floats, hash_rows, number_hashes
+from unit_metrics.kernel.call_outcomes import CallOutcomes
+from unit_metrics.kernel.calls import NO_KEY, Attempts
+from unit_metrics.kernel.event_rows import ANY_VARIATION
+from unit_metrics.kernel.requests import RequestMembers
+
+TOKEN_COLUMNS: Final = ("input_tokens", "cached_input_tokens", "output_tokens")
+USAGE_COLUMNS: Final = (*TOKEN_COLUMNS, "cost")
+"""The columns of outcomes that add up."""
+
+_MAX_COUNT: Final = 2**62
+
+
+@dataclass
+class Outcomes(CallOutcomes):
+    """Call outcomes, with the values that only the export reads. An unknown number is NaN."""
+
+    input_tokens: Floats
+    cached_input_tokens: Floats
+    output_tokens: Floats
+    time_to_first_token: Floats
+    model_calls: Floats
+    is_abandoned: Booleans
+    version: Integers
+
+    @property
+    def has_usage(self) -> Booleans:
+        return np.asarray(np.logical_or.reduce([~np.isnan(getattr(self, name)) for name in USAGE_COLUMNS]))
+
+
+class CallPiece(NamedTuple):
+    """Some calls as they were read. Their `unit` is a hash of the ID, and `variation` of the flag and variation."""
+
+    exposures: pa.Table
+    attempts: Attempts
+    reports: pa.Table
+    outcomes: Outcomes
+    """The two tables have the texts of the attempts and of the outcomes."""
+
+    def share(self, number: int, shares: int) -> Self:
+        has_attempt, has_outcome = ((rows.unit >> 32) % shares == number for rows in (self.attempts, self.outcomes))
+        return type(self)(
+            self.exposures.filter(has_attempt),
+            self.attempts.at(has_attempt),
+            self.reports.filter(has_outcome),
+            self.outcomes.at(has_outcome),
+        )
+
+
+@dataclass(frozen=True)
+class Calls:
+    """All attempts and call outcomes that some units have in some hours, under all flags.
+
+    An attempt's `unit` stands for its flag, unit and variation. An outcome without a flag appears once for each flag
+    that has the request which it names.
+    """
+
+    exposures: pa.Table
+    attempts: Attempts
+    reports: pa.Table
+    outcomes: Outcomes
+    attempt: Integers
+    """The row of each outcome's attempt; -1 if it has none."""
+    rules: Mapping[str, RequestRules]
+    """The rules of each version of a flag file."""
+
+    @classmethod
+    def of(cls, pieces: Sequence[CallPiece], rules: Mapping[str, RequestRules]) -> Self:
+        exposures = pa.concat_tables(piece.exposures for piece in pieces).unify_dictionaries().combine_chunks()
+        reports = pa.concat_tables(piece.reports for piece in pieces).unify_dictionaries().combine_chunks()
+        attempts = Attempts.followed_by(*(piece.attempts for piece in pieces))
+        outcomes = Outcomes.followed_by(*(piece.outcomes for piece in pieces))
+        flagless, their_attempts = _pair_flagless(outcomes, attempts, DictionaryColumn.encode(exposures["flag_key"]))
+
+        owners = number_hashes(np.concatenate([hash_rows(rows.unit, rows.variation) for rows in (attempts, outcomes)]))
+        attempts.unit, outcomes.unit = np.split(owners, [len(attempts)])
+        attempts.variation, outcomes.variation = np.split(np.zeros_like(owners), [len(attempts)])
+        attempt = outcomes.find_attempts(attempts)
+        if len(flagless):
+            others = np.setdiff1d(np.arange(len(outcomes)), flagless)
+            rows = np.append(others, flagless)
+            reports, outcomes, attempt = (
+                reports.take(rows),
+                outcomes.at(rows),
+                np.append(attempt[others], their_attempts),
+            )
+        return cls(exposures, attempts, reports, outcomes, attempt, rules)
+
+    @cached_property
+    def paired(self) -> "Calls":
+        """These calls, without the outcomes that have no attempt."""
+        is_paired = self.attempt >= 0
+        if is_paired.all():
+            return replace(self)  # caching `self` would keep all arrays until the next garbage collection
+        reports = self.reports.filter(is_paired)
+        return replace(self, reports=reports, outcomes=self.outcomes.at(is_paired), attempt=self.attempt[is_paired])
+
+    @property
+    def by_attempt(self) -> RequestMembers:
+        """Aggregates the outcomes by attempt. All must be `paired`."""
+        return RequestMembers(self.attempt, len(self.attempts))
+
+
+def as_counts(numbers: Floats) -> pa.Array:
+    """Return whole numbers, with null for NaN."""
+    is_known = np.abs(numbers) < _MAX_COUNT
+    return pa.array(np.where(is_known, numbers, 0).round().astype(np.int64), mask=~is_known)
+
+
+def _pair_flagless(outcomes: Outcomes, attempts: Attempts, flags: DictionaryColumn) -> tuple[Integers, Integers]:
+    """Return each pair of an outcome without a flag and the attempt that it has under some flag, as two columns."""
+    rows = np.flatnonzero((outcomes.variation == ANY_VARIATION) & (outcomes.request_key != NO_KEY))
+    pairs = [np.empty((2, 0), np.int64)]
+    if len(rows):
+        flagless = outcomes.at(rows)
+        candidates = np.flatnonzero(np.isin(attempts.unit, flagless.unit))
+        for code in np.unique(flags.codes[candidates]):
+            of_flag = candidates[flags.codes[candidates] == code]
+            found = flagless.find_in_requests(attempts.at(of_flag))
+            pairs.append(np.stack([rows[found >= 0], of_flag[found[found >= 0]]]))
+    outcome_rows, attempt_rows = np.concatenate(pairs, axis=1)
+    return outcome_rows, attempt_rows
