@@ -40,7 +40,7 @@ from contracts.flag_files.reader import read_flag_file
 from contracts.metrics.aggregates import AGGREGATES, CALL_AGGREGATES, Aggregate, aggregate_traits
 from contracts.metrics.conditions import Condition
 from contracts.metrics.margins import Margin
-from contracts.metrics.request_fields import COST_FIELD, StepRule, step_rule_of
+from contracts.metrics.request_fields import COST_FIELD, StepRule, is_usage, step_rule_of
 from contracts.metrics.windows import MetricWindow
 from contracts.releases.plan import ReleasePlan
 from contracts.text.formatting import count_of, plural
@@ -211,6 +211,8 @@ class Metric:
     """Whether a readout has found that the values of this mean are shares, and shows them as percentages."""
     step_rule: StepRule | None = dataclasses.field(default=None, repr=False)
     """How the steps of a request become one value, if the metric reads the call outcome."""
+    reads_usage: bool = dataclasses.field(default=False, repr=False)
+    """Whether the metric reads the cost, tokens or number of calls, which a gateway may report again."""
     default: float | None = dataclasses.field(default=None, repr=False)
     """The value of the field in an outcome that lacks it; None if such an outcome does not count."""
     shares_unit_weight: bool = dataclasses.field(default=False, repr=False)
@@ -228,6 +230,11 @@ class Metric:
         if number is None and find_number(values, UNREADABLE_PREFIX + self.field) is None:
             return self.default
         return number
+
+    @property
+    def needs_requests(self) -> bool:
+        """Whether the metric's readings depend on which of them belong to one request."""
+        return bool(self.step_rule) or self.reads_usage
 
     @property
     def window(self) -> MetricWindow:
@@ -717,6 +724,7 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
         after_us=definition.after or 0,
         measured_in=measured_in,
         step_rule=step_rule_of(call_field(definition.field), aggregate) if reads_calls else None,
+        reads_usage=reads_calls and is_usage(call_field(definition.field)),
     )
 
 

@@ -80,7 +80,7 @@ EVENTS: Final = TableSpec(
     | _event_columns("error_type listed_calls"),
     is_daily=True,
     order=("flag_key", "kind", "event_time"),
-    version=2,
+    version=3,
 )
 
 REQUESTS: Final = TableSpec(
@@ -97,7 +97,7 @@ REQUESTS: Final = TableSpec(
     | {"time_to_first_token_ms": pa.float64(), "cached_input_tokens": pa.int64()},
     is_daily=True,
     order=("flag_key", "requested_at"),
-    version=2,
+    version=3,
 )
 
 MODEL_CALLS: Final = TableSpec(
@@ -113,6 +113,7 @@ MODEL_CALLS: Final = TableSpec(
     | _event_columns("attributes"),
     is_daily=True,
     order=("called_at",),
+    version=2,
 )
 
 FACTS: Final = TableSpec(
@@ -133,9 +134,9 @@ PROBLEMS: Final = TableSpec(
     order=("problem", "flag_key"),
 )
 
-UNITS: Final = TableSpec("units", _texts("flag_key experiment_key state") | UNIT_COLUMNS)
+UNITS: Final = TableSpec("units", _texts("flag_key experiment_key state") | UNIT_COLUMNS, version=2)
 
-UNIT_METRICS: Final = TableSpec("unit_metrics", _texts("flag_key experiment_key candidate") | VALUE_COLUMNS, version=2)
+UNIT_METRICS: Final = TableSpec("unit_metrics", _texts("flag_key experiment_key candidate") | VALUE_COLUMNS, version=3)
 
 RESULTS: Final = TableSpec(
     "results",

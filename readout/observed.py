@@ -449,6 +449,8 @@ class RecordLosses:
     """The same records, divided by their reason, flag and wrong field."""
     equal_events: int = 0
     """Events without an ID that were taken for copies, since another has the same content and timestamp."""
+    counted_equal_events: int = 0
+    """Outcomes without an ID and a timestamp that equal another outcome. They all count."""
     waived: int = 0
     """Rejected records that would be missing, if a person had not waived them."""
     reasons: Sequence[str] = ()

@@ -41,15 +41,23 @@ _MAX_EVENTS: Final = 100_000
 """Beyond this, a sample of the units is read."""
 
 _EVENTS_SQL: Final = """
-    SELECT {columns}
-    FROM (
+    WITH records AS (
         FROM events
         UNION ALL BY NAME FROM open_events
         UNION ALL BY NAME FROM unjoined
         WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND kind IS NOT NULL
+    ),
+    of_flag AS (
+        FROM records
+        WHERE flag_key = {flag} AND variation = {variation}
+            AND event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)
     )
-    WHERE flag_key = {flag} AND variation = {variation}
-        AND event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)
+    SELECT {columns}
+    FROM (
+        FROM of_flag
+        UNION ALL BY NAME FROM unit_events
+        WHERE kind = 'outcome' AND user_request_id IN (SELECT user_request_id FROM of_flag)
+    )
 """
 
 
@@ -97,7 +105,7 @@ def _read_events(lake: str | Path, signal: Signal, span: TimeSpan) -> pa.Table:
     def read(connection: duckdb.DuckDBPyConnection) -> pa.Table:
         [(count,)] = connection.sql(f"SELECT count(*) FROM ({query})", params=[*span]).fetchall()  # noqa: S608 - quoted
         one_in = max(math.ceil(count / _MAX_EVENTS), 1)
-        return connection.sql(f"{query} AND hash(unit_id) % {one_in} = 0", params=[*span]).to_arrow_table()
+        return connection.sql(f"{query} WHERE hash(unit_id) % {one_in} = 0", params=[*span]).to_arrow_table()
 
     with read_with_retries(lake, read, flag=signal.flag_key, flag_views=False) as events:
         return events

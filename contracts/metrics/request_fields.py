@@ -7,6 +7,7 @@ from contracts.metrics.aggregates import Aggregate, aggregate_traits
 
 LATENCY_FIELD: Final = "latencyMs"
 COST_FIELD: Final = "estimatedCost"
+TOKEN_FIELDS: Final = ("inputTokens", "outputTokens")
 FAULT_FIELDS: Final = ("refused", "filtered", "truncated", "empty")
 """The boolean fields that make an answer unusable."""
 
@@ -21,12 +22,17 @@ They add up; or they span the time from the request's start to its end; or the v
 
 _STEP_RULES: Final[Mapping[str, StepRule]] = {
     LATENCY_FIELD: "span",
-    **dict.fromkeys([COST_FIELD, "inputTokens", "outputTokens", "modelCalls"], "add"),
+    **dict.fromkeys([COST_FIELD, *TOKEN_FIELDS, "modelCalls"], "add"),
     **dict.fromkeys(FAULT_FIELDS, "last"),
 }
 
 CALL_FIELDS: Final = (*_STEP_RULES, "timeToFirstTokenMs", "cachedInputTokens", "hedged")
 """All standard fields of a call outcome. `contracts.wire.spellings` has their other spellings."""
+
+
+def is_usage(field: str | None) -> bool:
+    """Return whether a field of the call outcome adds up, as a cost does."""
+    return _STEP_RULES.get(field or "") == "add"
 
 
 def step_rule_of(field: str | None, aggregate: Aggregate) -> StepRule | None:

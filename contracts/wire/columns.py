@@ -49,7 +49,7 @@ EVENT: Final = pa.schema(
         pa.field("guardrail", _DICTIONARY),
         pa.field("severity", _DICTIONARY),
         pa.field("confirmed", pa.bool_()),
-        # the record as it was published, for dead letters and to order events of the same time
+        # the record as it was published, for dead letters
         pa.field("value", pa.binary(), nullable=False),
         pa.field("key", pa.binary()),
         pa.field("headers", pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))),

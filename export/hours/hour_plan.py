@@ -82,6 +82,7 @@ class HourPlan:
             totals=add_up([*(shard.totals for shard in shards), _sum_gaps(snapshot)]),
             all_links=np.frombuffer(b"".join(shard.links.tobytes() for shard in shards), LINK),
             traits=_unite(shard.traits for shard in shards),
+            answers=[answer for shard in shards for answer in shard.answers],
             versioned=_unite(shard.versioned for shard in shards),
             contracts=snapshot.contracts,
             damage=_damage_checksums(self.damage, erasure),

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import chain
 from typing import Final, NamedTuple
@@ -16,7 +16,7 @@ from export.index.file_summaries import Part, Sums, VersionedEvent, decode_trait
 from export.index.links import Links, linked_hours
 from export.index.record_hashes import HOURS_PER_DAY, SubjectKind
 from export.rows.attributes import AttributeFilter
-from export.rows.request_rules import RequestRules, read_rules
+from export.rows.request_rules import FirstAnswer, RequestRules, read_rules
 from sinks.formats.arrays import is_run_start
 from sinks.snapshot import longest_window_of
 from unit_metrics.kernel.arrays import hash_rows
@@ -54,6 +54,7 @@ class KnownHours:
     all_links: Links
     traits: Mapping[int, Collection[bytes]]
     """`FileSummary.traits` of all files."""
+    answers: Collection[FirstAnswer]
     versioned: Mapping[int, Collection[VersionedEvent]]
     contracts: Sequence[Contract]
     damage: Mapping[str, Mapping[int, int]]
@@ -99,7 +100,7 @@ class KnownHours:
     @cached_property
     def rules(self) -> Mapping[str, RequestRules]:
         """The rules of each version of a flag file."""
-        return read_rules(self.contracts, frozenset().union(*map(decode_traits, self._trait_lists)))
+        return read_rules(self.contracts, frozenset().union(*map(decode_traits, self._trait_lists)), self.answers)
 
     @cached_property
     def _counts(self) -> dict[Part, dict[int, int]]:
@@ -160,13 +161,20 @@ class KnownHours:
 
     @cached_property
     def _rules_by_day(self) -> dict[int, Input]:
-        of_version = {version: checksum_of(rules) for version, rules in self.rules.items()}
+        of_version = {version: checksum_of(replace(rules, planned_since={})) for version, rules in self.rules.items()}
         of_list = {
-            encoded: {of_version.get(trait.contract_version, 0) for trait in decode_traits(encoded)}
+            encoded: {trait.contract_version for trait in decode_traits(encoded)} & of_version.keys()
             for encoded in self._trait_lists
         }
+
+        def checksum_on(day: int, version: str) -> int:
+            """When retention deletes a model's first answer, the next answer changes no later day."""
+            times = self.rules[version].planned_since.values()
+            return of_version[version] + sum(min(max((day + 1) * DAY - time, 0), DAY) for time in times)
+
         return {
-            day: Input(sum(set[int]().union(*map(of_list.__getitem__, lists)))) for day, lists in self.traits.items()
+            day: Input(sum({checksum_on(day, version) for encoded in lists for version in of_list[encoded]}))
+            for day, lists in self.traits.items()
         }
 
 

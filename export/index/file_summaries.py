@@ -15,7 +15,7 @@ import pyarrow as pa
 from contracts.durations import DAY, HOUR
 from export.index.record_hashes import Hasher, RecordMark, Records, with_event_columns
 from export.rows.file_rows import FileRows, hours_of_rows
-from export.rows.request_rules import CallRecords, Trait
+from export.rows.request_rules import CallRecords, FirstAnswer, Trait, earliest
 from export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import Booleans, Integers, is_run_start
@@ -74,6 +74,7 @@ class FileSummary(msgspec.Struct, frozen=True, array_like=True):
     flagless_outcomes: list[str]
     """The names of its outcomes without a flag."""
     flags_with_facts: list[str]
+    answers: list[FirstAnswer] = []
     basis: str = ""
     """What else its rows depend on: the statuses of its dead letters, or the tables that a segment overlaps."""
 
@@ -99,12 +100,14 @@ class FileReader:
         traits = defaultdict[int, set[Trait]](set)
         versioned = defaultdict[int, set[VersionedEvent]](set)
 
+        answers: list[FirstAnswer] = []
         flagless_outcomes = set[str]()
         flags_with_facts = set[str]()
 
         def describe(calls: CallRecords, records: Records) -> None:
             for day, trait in calls.traits_by_day():
                 traits[day].add(trait)
+            answers.extend(calls.first_answers())
             for hour, event in _versioned_events(calls.events.rows, records):
                 versioned[hour].add(event)
             if isinstance(file, FileRef) and file.table == "unit_events":
@@ -129,6 +132,7 @@ class FileReader:
             days=records.days,
             flagless_outcomes=sorted(flagless_outcomes),
             flags_with_facts=sorted(flags_with_facts),
+            answers=earliest(answers),
             basis=self.rows.ledger if has_letters else "",
         )
         return summary, records

@@ -33,6 +33,7 @@ from export.index.recent_subjects import RecentSubjects
 from export.index.record_hashes import HOURS_PER_DAY, Hasher
 from export.index.shards import NEAR_DAYS, Shard, ShardUpdate, sum_days
 from export.lake_state import LakeState
+from export.rows.request_rules import FirstAnswer, earliest
 from export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.formats.arrays import Integers
 from sinks.formats.parquet import writer_partition
@@ -50,7 +51,7 @@ SWEEP_PAUSE_FACTOR: Final = 10
 StartTimer = Callable[[], Callable[[], bool]]
 """Returns a function that says whether there is still time for a step that begins now."""
 
-_FORMAT: Final = 4
+_FORMAT: Final = 5
 """Raise it when summaries or links are computed in another way."""
 
 _ACROSS_PARTITIONS: Final = -1
@@ -80,6 +81,7 @@ class IndexedShard:
     links: Links
     overused: frozenset[int]
     traits: Mapping[int, set[bytes]]
+    answers: Sequence[FirstAnswer]
     versioned: Mapping[int, set[VersionedEvent]]
     flagless_outcomes: set[str]
     flags_with_facts: Mapping[int, set[str]]
@@ -117,6 +119,7 @@ class IndexedShard:
             links=shard.links.rows,
             overused=shard.links.overused,
             traits=traits,
+            answers=earliest(answer for summary in shard.files.values() for answer in summary.answers),
             versioned=versioned,
             flagless_outcomes={name for summary in shard.files.values() for name in summary.flagless_outcomes},
             flags_with_facts=flags_with_facts,

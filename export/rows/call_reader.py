@@ -20,13 +20,22 @@ from contracts.wire.markers import VERSION_MARKER
 from export.rows.call_rows import TEXTS
 from export.rows.calls import CallPiece, Outcomes
 from export.rows.request_rows import COPIED
-from export.rows.request_rules import NUMBERS, CallRecords, Reports, RequestRules, Trait
+from export.rows.request_rules import NO_FLAG, NUMBERS, CallRecords, Reports, RequestRules, Trait
 from export.specs import EVENTS
-from sinks.formats.arrays import Booleans, Integers, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from sinks.storage.temporary import translate_temporary_file_errors
-from unit_metrics.kernel.arrays import hash_texts
+from unit_metrics.kernel.arrays import NEVER, hash_texts, is_set
+from unit_metrics.kernel.bills import pack_tokens
 from unit_metrics.kernel.call_outcomes import OutcomePreference, read_outcome_columns
-from unit_metrics.kernel.calls import NO_KEY, Attempts, keys_of_parts, read_reported_marks
+from unit_metrics.kernel.calls import (
+    NO_KEY,
+    Attempts,
+    Codes,
+    encode_models,
+    keys_of_parts,
+    mark_other_models,
+    read_marks,
+)
 from unit_metrics.kernel.duplicates import rank_versions
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 
@@ -145,7 +154,7 @@ class CallReader:
             arrival=time,
             call_id=calls.call_id,
             request_key=request_key,
-            marks=read_reported_marks(rows),
+            marks=self._read_marks(rows, time),
             checksum=rows["offset"].to_numpy(),
         )
         is_attempt = calls.is_exposure & traits.where(self._is_attempt)
@@ -160,12 +169,14 @@ class CallReader:
             name: np.where(counts & report > 0, calls.events.numbers(field), np.nan)
             for name, (field, report) in NUMBERS.items()
         }
+        lists = pc.if_else(counts & Reports.MODEL_CALLS > 0, rows["listed_calls"], None)
         columns |= {
+            "tokens": pack_tokens(columns["input_tokens"], columns["output_tokens"]),
+            "is_listed": is_set(lists.is_valid()),
             "request_key": named_request,
             "is_abandoned": (counts & Reports.ABANDONED > 0) & (calls.events.numbers(ABANDONED_FIELD) > 0),
             "version": rank_versions(calls.events.numbers(VERSION_MARKER)),
         }
-        lists = pc.if_else(counts & Reports.MODEL_CALLS > 0, rows["listed_calls"], None)
 
         return CallPiece(
             exposures=rows.select(_OF_ATTEMPTS).filter(is_attempt),
@@ -173,6 +184,14 @@ class CallReader:
             reports=rows.select(TEXTS).append_column("listed_calls", lists).filter(counts > 0),
             outcomes=Outcomes(**events, **columns).at(counts > 0),
         )
+
+    def _read_marks(self, rows: pa.Table, time: Integers) -> Codes:
+        version, variation = (DictionaryColumn.encode(rows[name]) for name in ("contract_version", "variation"))
+        rules = DictionaryColumn(version.codes, [self.rules.get(name, self.rules[NO_FLAG]) for name in version.values])
+        planned = rules.zip_with(variation)
+        models = planned.zip_with(*encode_models(rows)).map_to_integers(RequestRules.classify_model, np.uint8)
+        planned_since = planned.map_to_integers(lambda rules, name: rules.planned_since.get(name, NEVER))
+        return mark_other_models(read_marks(rows, models), time, planned_since)
 
     def _is_attempt(self, *fields: object) -> bool:
         trait = Trait._make(fields)

@@ -23,7 +23,7 @@ from sinks.formats.arrays import DictionaryColumn, Integers, as_array, is_run_st
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 from unit_metrics.kernel.calls import NO_KEY, CallMark, Codes
-from unit_metrics.kernel.requests import RequestMembers
+from unit_metrics.kernel.usage import RequestMembers
 
 _IDS: Final = ("unit_id", "user_request_id", "trace_id", "event_id")
 

@@ -26,7 +26,7 @@ def call_tables(
 
     def read_requests() -> Iterator[pa.RecordBatch]:
         for calls in (Calls.of(pieces, rules) for pieces in by_unit):
-            paired.append(hash_outcomes(calls.paired.outcomes))
+            paired.append(hash_outcomes(calls.outcomes.at(calls.attempt >= 0)))
             attempts = describe_attempts(calls)
             by_time.add(_in_hours(attempts, np.maximum(attempts["time"].to_numpy() // HOUR, 1), hours), _share_by_time)
             del attempts

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Final, NamedTuple, Self
+from typing import ClassVar, Final, NamedTuple, Self
 
 import numpy as np
 import pyarrow as pa
@@ -14,7 +14,7 @@ from unit_metrics.kernel.arrays import Floats, hash_rows, number_hashes
 from unit_metrics.kernel.call_outcomes import CallOutcomes
 from unit_metrics.kernel.calls import NO_KEY, Attempts
 from unit_metrics.kernel.event_rows import ANY_VARIATION
-from unit_metrics.kernel.requests import RequestMembers
+from unit_metrics.kernel.usage import RequestMembers
 
 TOKEN_COLUMNS: Final = ("input_tokens", "cached_input_tokens", "output_tokens")
 USAGE_COLUMNS: Final = (*TOKEN_COLUMNS, "cost")
@@ -33,11 +33,14 @@ class Outcomes(CallOutcomes):
     time_to_first_token: Floats
     model_calls: Floats
     is_abandoned: Booleans
+    is_listed: Booleans
     version: Integers
 
+    USAGE_COLUMNS: ClassVar = (*USAGE_COLUMNS, "tokens")
+
     @property
-    def has_usage(self) -> Booleans:
-        return np.asarray(np.logical_or.reduce([~np.isnan(getattr(self, name)) for name in USAGE_COLUMNS]))
+    def shows_call(self) -> Booleans:
+        return super().shows_call | self.is_listed
 
 
 class CallPiece(NamedTuple):
@@ -84,10 +87,12 @@ class Calls:
         outcomes = Outcomes.followed_by(*(piece.outcomes for piece in pieces))
         flagless, their_attempts = _pair_flagless(outcomes, attempts, DictionaryColumn.encode(exposures["flag_key"]))
 
+        is_bill = outcomes.is_bill
         owners = number_hashes(np.concatenate([hash_rows(rows.unit, rows.variation) for rows in (attempts, outcomes)]))
         attempts.unit, outcomes.unit = np.split(owners, [len(attempts)])
         attempts.variation, outcomes.variation = np.split(np.zeros_like(owners), [len(attempts)])
         attempt = outcomes.find_attempts(attempts)
+        outcomes.variation[is_bill] = ANY_VARIATION
         if len(flagless):
             others = np.setdiff1d(np.arange(len(outcomes)), flagless)
             rows = np.append(others, flagless)
@@ -100,12 +105,12 @@ class Calls:
 
     @cached_property
     def paired(self) -> "Calls":
-        """These calls, without the outcomes that have no attempt."""
+        """These calls, without the outcomes that have no attempt, and after `settle_bills`."""
         is_paired = self.attempt >= 0
-        if is_paired.all():
-            return replace(self)  # caching `self` would keep all arrays until the next garbage collection
-        reports = self.reports.filter(is_paired)
-        return replace(self, reports=reports, outcomes=self.outcomes.at(is_paired), attempt=self.attempt[is_paired])
+        attempt = self.attempt[is_paired]
+        outcomes = self.outcomes.at(is_paired).settle_bills(self.attempts, attempt)
+        reports = self.reports if is_paired.all() else self.reports.filter(is_paired)
+        return replace(self, reports=reports, outcomes=outcomes, attempt=attempt)
 
     @property
     def by_attempt(self) -> RequestMembers:
@@ -121,7 +126,7 @@ def as_counts(numbers: Floats) -> pa.Array:
 
 def _pair_flagless(outcomes: Outcomes, attempts: Attempts, flags: DictionaryColumn) -> tuple[Integers, Integers]:
     """Return each pair of an outcome without a flag and the attempt that it has under some flag, as two columns."""
-    rows = np.flatnonzero((outcomes.variation == ANY_VARIATION) & (outcomes.request_key != NO_KEY))
+    rows = np.flatnonzero(outcomes.is_bill & (outcomes.request_key != NO_KEY))
     pairs = [np.empty((2, 0), np.int64)]
     if len(rows):
         flagless = outcomes.at(rows)

@@ -8,15 +8,16 @@ keeps the distinct *traits* of each file's calls, and the kernel's rules are app
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from enum import IntFlag
 from itertools import chain
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.events import UNNAMED
 from contracts.flag_files.changes import is_shared_change
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
@@ -25,13 +26,15 @@ from contracts.flags import Contract, Route
 from contracts.metrics.request_fields import ABANDONED_FIELD, CALL_FIELDS, COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
 from contracts.wire.markers import DELETED_MARKER
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
-from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
+from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import OutcomePreference, hash_call_ids, outcome_preferences
 from unit_metrics.kernel.calls import (
     CACHE,
     IS_REQUEST_ID,
     NO_KEY,
     CallMark,
+    classify_model,
+    encode_models,
     find_evaluations,
     read_reported_marks,
     read_request_keys,
@@ -69,8 +72,6 @@ NUMBERS: Final = {
 NO_FLAG: Final = ""
 """The version and the variation in the traits of outcomes without a flag."""
 
-"""What the clients report as the model of a cache hit."""
-
 _REPORTS_OF_FIELD: Final = (
     dict.fromkeys(CALL_FIELDS, Reports.OTHER)
     | dict.fromkeys(FAULT_FIELDS, Reports.FAULTS)
@@ -91,6 +92,16 @@ class Trait(NamedTuple):
     """The `Reports` of an outcome; 0 for an exposure."""
 
 
+class FirstAnswer(NamedTuple):
+    """When a model first answered in a file."""
+
+    contract_version: str
+    variation: str
+    model: str
+    settings: str | None
+    time: Instant
+
+
 class CallRecords:
     """What some events say about calls. Columns have an element for each event."""
 
@@ -98,9 +109,10 @@ class CallRecords:
         self.events = NamedEvents(rows)
         self.has_flag = has_flag = is_set(rows["flag_key"].is_valid())
         self.is_exposure = self.events.kinds.where(lambda kind: kind == "exposure")
+        self._marks = read_reported_marks(rows)
         self.reports = np.zeros(len(rows), np.int64)
-        for field, bit in _REPORTS_OF_FIELD.items():
-            self.reports[~np.isnan(self.events.numbers(field)) & self.events.is_outcome] |= bit.value
+        for name, bit in _REPORTS_OF_FIELD.items():
+            self.reports[~np.isnan(self.events.numbers(name)) & self.events.is_outcome] |= bit.value
         self.reports[is_set(rows["listed_calls"].is_valid())] |= Reports.MODEL_CALLS.value
 
         self.is_call: Booleans = self.is_exposure | (self.reports > 0)
@@ -123,7 +135,7 @@ class CallRecords:
     def traits(self) -> DictionaryColumn:
         """Return the fields of each event's `Trait`. They mean nothing for an event that is no call."""
         rows = self.events.rows
-        marks = read_reported_marks(rows).astype(np.int64) * self.is_exposure
+        marks = self._marks.astype(np.int64) * self.is_exposure
         version, variation = (
             DictionaryColumn.encode(rows[name]).map_to_values(lambda text: text or NO_FLAG)
             for name in ("contract_version", "variation")
@@ -139,6 +151,17 @@ class CallRecords:
             *fields, day = dated.values[code]
             yield day, Trait(*fields)
 
+    def first_answers(self) -> Iterator[FirstAnswer]:
+        rows = self.events.rows
+        version, variation = (DictionaryColumn.encode(rows[name]) for name in ("contract_version", "variation"))
+        routes = version.zip_with(variation, *encode_models(rows))
+        is_answer = is_set(rows["model_route"].is_valid()) & ~CallMark.INCIDENT.is_in(self._marks)
+        times = min_by_group(
+            to_microseconds(rows["event_time"])[is_answer], routes.codes[is_answer], len(routes.values)
+        )
+        for code in np.flatnonzero(times < NEVER).tolist():
+            yield FirstAnswer._make([*routes.values[code], int(times[code])])
+
 
 @dataclass(frozen=True)
 class RequestRules:
@@ -151,6 +174,12 @@ class RequestRules:
     """The variation and name of the exposures that are flag evaluations, unless they name a route."""
     sources: Mapping[str, int]
     """For the name of each outcome, the `Reports` that count."""
+    planned_since: Mapping[str, Instant] = field(default_factory=dict)
+    """When each variation's planned model first answered in the experiment."""
+
+    def classify_model(self, variation: str, model: str | None, settings: str | None) -> CallMark:
+        declared = [routes[0] for routes in self.planned.values() if routes[0].model_pattern]
+        return classify_model(model, settings, self.planned.get(variation, [Route()]), declared)
 
     def is_evaluation(self, trait: Trait) -> bool:
         return not trait.marks & CallMark.NAMES_ROUTE and (trait.variation, trait.event) in self.evaluations
@@ -196,7 +225,15 @@ def _first_real_model(route: Route) -> str | None:
     return models[0] if models and route.model_route not in models else route.model_route
 
 
-def read_rules(contracts: Iterable[Contract], traits: Collection[Trait]) -> dict[str, RequestRules]:
+def earliest(answers: Iterable[FirstAnswer]) -> list[FirstAnswer]:
+    """Return one answer for each route."""
+    latest_first = sorted(answers, key=attrgetter("time"), reverse=True)
+    return [*{answer[:-1]: answer for answer in latest_first}.values()]
+
+
+def read_rules(
+    contracts: Iterable[Contract], traits: Collection[Trait], answers: Iterable[FirstAnswer]
+) -> dict[str, RequestRules]:
     """Return the rules of each version. The newest version of a flag must be its last."""
     experiments = defaultdict[tuple[str, str | None], list[Contract]](list)
     for contract in contracts:
@@ -204,6 +241,9 @@ def read_rules(contracts: Iterable[Contract], traits: Collection[Trait]) -> dict
     traits_of_version = defaultdict[str, list[Trait]](list)
     for trait in traits:
         traits_of_version[trait.contract_version].append(trait)
+    answers_of_version = defaultdict[str, list[FirstAnswer]](list)
+    for answer in answers:
+        answers_of_version[answer.contract_version].append(answer)
 
     call_events = {DEFAULT_CALL_EVENT, *(each.call_event for versions in experiments.values() for each in versions)}
     flagless = call_events.intersection(trait.event for trait in traits_of_version[NO_FLAG])
@@ -215,7 +255,20 @@ def read_rules(contracts: Iterable[Contract], traits: Collection[Trait]) -> dict
         for position, version in enumerate(versions):
             planned = _planned_routes(version, versions[:position], versions[position + 1 :])
             rules[version.version] = RequestRules(experiment_key, planned, evaluations, sources)
+        planned_since = _find_planned_since(
+            rules, chain.from_iterable(answers_of_version[each.version] for each in versions)
+        )
+        rules |= {each.version: replace(rules[each.version], planned_since=planned_since) for each in versions}
     return rules
+
+
+def _find_planned_since(rules: Mapping[str, RequestRules], answers: Iterable[FirstAnswer]) -> dict[str, Instant]:
+    planned_since: dict[str, Instant] = {}
+    for version, variation, model, settings, time in answers:
+        is_earlier = time < planned_since.get(variation, NEVER)
+        if is_earlier and rules[version].classify_model(variation, model, settings) == CallMark.PLANNED_MODEL:
+            planned_since[variation] = time
+    return planned_since
 
 
 def _planned_routes(own: Contract, earlier: Sequence[Contract], later: Sequence[Contract]) -> dict[str, list[Route]]:

@@ -13,7 +13,7 @@ from operations.audit.events import AuditedEvent
 def counted_outcomes(outcomes: Sequence[AuditedEvent]) -> list[AuditedEvent]:
     """Return the outcomes that a fact's metrics read, given all outcomes of its window in order, with duplicates.
 
-    The highest version of each outcome counts. Among equal versions, the lowest checksum does.
+    The highest version of each outcome counts. Among equal versions, the earliest does, then the lowest checksum.
     """
     corrections = dict(_match_corrections(outcomes)) if any(_version(event) >= 0 for event in outcomes) else {}
     copies: dict[object, list[AuditedEvent]] = {}
@@ -23,8 +23,8 @@ def counted_outcomes(outcomes: Sequence[AuditedEvent]) -> list[AuditedEvent]:
         elif original := corrections[event]:
             copies.setdefault(original.identity, []).append(replace(event, event_time=original.event_time))
 
-    def precedence(event: AuditedEvent) -> tuple[float, int]:
-        return -_version(event), (event.checksum or 0) if _version(event) >= 0 else 0
+    def precedence(event: AuditedEvent) -> tuple[float, int, int]:
+        return -_version(event), event.event_time, event.checksum or 0
 
     counted = (min(events, key=precedence) for events in copies.values())
     return sorted(counted, key=lambda event: event.event_time)

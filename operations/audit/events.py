@@ -45,5 +45,5 @@ class AuditedEvent:
 
     @property
     def identity(self) -> tuple[object, ...]:
-        """Equal for duplicates in a window: they have the same ID, or else equal bytes, times and checksums."""
-        return self.topic, self.event_id or (self.value, self.event_time, self.checksum)
+        """Equal for duplicates in a window: the same name and ID, or else equal bytes, times and checksums."""
+        return self.topic, self.event, self.guardrail, self.event_id or (self.value, self.event_time, self.checksum)

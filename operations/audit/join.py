@@ -343,6 +343,6 @@ class UnitJoin:
         return exposure.event_time + self._contracts[exposure.contract_version].window_us
 
 
-def _sort_key(event: AuditedEvent) -> tuple[int, bytes, str, int, int]:
-    """Return the event's place in event time; ties go by the bytes of the value, then topic, checksum and offset."""
-    return event.event_time, event.value, event.topic, event.checksum or 0, event.offset
+def _sort_key(event: AuditedEvent) -> tuple[int, int, int]:
+    """Return the event's place in event time; ties go by checksum, then by offset."""
+    return event.event_time, event.checksum or 0, event.offset

@@ -13,7 +13,7 @@ from operations.doctor.clocks import check_clocks
 from operations.doctor.dependence import check_independence
 from operations.doctor.exposures import check_exposures
 from operations.doctor.findings import CheckResult, DoctorFinding, DoctorReport, FindingDetail, PassedCheck
-from operations.doctor.ids import check_event_ids, check_request_ids
+from operations.doctor.ids import check_equal_outcomes, check_event_ids, check_request_ids
 from operations.doctor.metrics import check_metrics
 from operations.doctor.records import (
     check_fields,
@@ -54,6 +54,7 @@ _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[CheckResult]]]] = (
     check_refusals,
     check_fields,
     check_event_ids,
+    check_equal_outcomes,
     check_feedback,
     check_unit_events,
     check_independence,

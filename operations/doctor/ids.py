@@ -8,6 +8,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from contracts.text.formatting import count_of
 from contracts.text.one_line import shorten
 from contracts.wire.markers import VERSION_MARKER
 from operations.doctor.findings import (
@@ -20,6 +21,7 @@ from operations.doctor.findings import (
 )
 from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
 from operations.doctor.units import MAX_SHOWN_ID_LENGTH, shared_id
+from unit_metrics.kernel.duplicates import hash_positions
 from unit_metrics.kernel.event_ids import EventCopies
 from unit_metrics.kernel.request_ids import IdForms
 
@@ -42,6 +44,20 @@ def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
             details.append(FindingDetail(text, example.position))
     if details:
         yield DoctorFinding("reused_event_id", "Different events of a unit have the same eventId.", details)
+
+
+def check_equal_outcomes(sample: TopicsSample) -> Iterator[CheckResult]:
+    """Say how many outcomes without an ID and a timestamp equal another. A resent batch looks like repeated orders."""
+    outcomes = [event for event in sample.outcomes.accepted if event.event_id is None and event.checksum is not None]
+    positions = np.array([event.position.rsplit("/", 2)[1:] for event in outcomes], np.int64).reshape(-1, 2)
+    checksums = np.array([event.checksum for event in outcomes], np.int32) ^ hash_positions(*positions.T)
+
+    distinct = {(event.unit, checksum) for event, checksum in zip(outcomes, checksums.tolist(), strict=True)}
+    if count := len(outcomes) - len(distinct):
+        yield NotChecked(
+            f"whether a producer has sent events again: {count_of(count, 'outcome')} without an eventId and a "
+            "timestamp, with the content of another, counted"
+        )
 
 
 def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
@@ -89,10 +105,10 @@ def _are_most(flag: FlagSample, doubted_requests: Iterable[SampledEvent]) -> boo
 
 def _find_different(events: Sequence[SampledEvent], text_fields: Sequence[str]) -> list[SampledEvent]:
     """Return the duplicates that are events of their own. Versions of an outcome differ on purpose."""
-    repeated_keys = {_copy_key(event) for event in events if event.is_duplicate}
-    copies = _newest_versions([event for event in events if _copy_key(event) in repeated_keys])
+    repeated_keys = {event.copy for event in events if event.is_duplicate}
+    copies = _newest_versions([event for event in events if event.copy in repeated_keys])
     columns = EventCopies(
-        key=np.array([hash(_copy_key(event)) for event in copies], np.int64),
+        key=np.array([event.copy for event in copies], np.int64),
         time=np.array([event.time for event in copies], np.int64),
         checksum=np.array([event.checksum or 0 for event in copies], np.int64),
         content=np.array([hash(_content(event, text_fields)) for event in copies], np.int64),
@@ -104,21 +120,16 @@ def _find_different(events: Sequence[SampledEvent], text_fields: Sequence[str]) 
 def _newest_versions(copies: Sequence[SampledEvent]) -> list[SampledEvent]:
     """Return the copies that no version replaces. Fates ignore versions, so this marks their duplicates anew."""
     versioned = (event for event in copies if VERSION_MARKER in event.values)
-    newest = {_copy_key(event): event for event in sorted(versioned, key=lambda event: event.values[VERSION_MARKER])}
+    newest = {event.copy: event for event in sorted(versioned, key=lambda event: event.values[VERSION_MARKER])}
 
     remaining = []
     for event in copies:
-        counted = newest.get(_copy_key(event))
+        counted = newest.get(event.copy)
         if counted is None:
             remaining.append(event)
         elif event.flag and event.values.get(VERSION_MARKER) == counted.values[VERSION_MARKER]:
             remaining.append(event._replace(is_duplicate=event is not counted))  # without a flag, the last copy counts
     return remaining
-
-
-def _copy_key(event: SampledEvent) -> tuple[str | None, ...]:
-    """Return what copies of an event share. Events without a flag are copies only if their names are equal too."""
-    return event.flag, event.unit, event.event_id, None if event.flag else event.name
 
 
 def _content(event: SampledEvent, text_fields: Sequence[str]) -> tuple[object, ...]:

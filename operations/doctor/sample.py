@@ -29,15 +29,16 @@ from runtime.kafka.topic_checks import TopicProblem
 from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
-from sinks.formats.arrays import id_lookup
+from sinks.formats.arrays import Integers, id_lookup, to_microseconds
 from sinks.replay_ledger import settled_positions
 from sinks.storage import Storage
 from unit_metrics.history.retention_needs import RetentionShortfall
-from unit_metrics.kernel.arrays import hash_texts
+from unit_metrics.kernel.arrays import hash_rows, hash_texts
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.call_outcomes import CallOutcomes
+from unit_metrics.kernel.calls import read_checksums
+from unit_metrics.kernel.duplicates import Copies, hash_copies
 from unit_metrics.kernel.request_ids import RequestDoubts
-from unit_metrics.lake.duplicates import find_duplicates
 
 MAX_TOPIC_RECORDS: Final = 500_000  # the most records read per topic; they take about 250 MB of memory
 ANY_FUTURE_US: Final = 100 * 366 * DAY
@@ -92,6 +93,7 @@ class SampledEvent(NamedTuple):
     checksum: int | None
     values: Mapping[str, float]
     attributes: Mapping[str, str]
+    copy: int = 0  # a hash that the event's copies share
     is_duplicate: bool = False  # `pipeline.join.preview` defines this field and the next two
     is_mismatched: bool = False
     crosses: bool = False
@@ -379,8 +381,7 @@ def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> No
     """Mark the events that the join would treat as duplicates, mismatches or crossovers."""
     if any(topic.events for topic in topics):
         rows = pa.Table.from_batches([batch for topic in topics for batch in topic.columns])
-        # The sample does not keep the raw record values. The join only compares them, so checksums can replace them.
-        joined = preview_join(rows.append_column("value", rows["checksum"].cast(pa.string()).cast(pa.binary())), book)
+        joined = preview_join(rows, book)
         # One iterator over all topics: each topic below consumes as many results as it has events.
         results = zip(joined.is_duplicate.tolist(), joined.is_mismatched.tolist(), joined.crosses.tolist(), strict=True)
         for topic in topics:
@@ -391,9 +392,18 @@ def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> No
 
     for topic in topics:
         if topic.unit_events:
-            duplicates = find_duplicates(pa.Table.from_batches(topic.unit_columns).unify_dictionaries())
+            rows = pa.Table.from_batches(topic.unit_columns).unify_dictionaries()
+            copies = Copies.without_versions(
+                _hash_events(rows), to_microseconds(rows["event_time"]), read_checksums(rows)
+            )
+            duplicates = copies.find_duplicates().tolist()
             pairs = zip(topic.unit_events, duplicates, strict=True)
             topic.unit_events = [event._replace(is_duplicate=is_duplicate) for event, is_duplicate in pairs]
+
+
+def _hash_events(rows: pa.Table | pa.RecordBatch) -> Integers:
+    """Return a hash that the copies of an event share."""
+    return hash_rows(hash_texts(rows["flag_key"]), hash_texts(rows["unit_id"]), hash_copies(rows))
 
 
 def _spans_to_read(
@@ -470,13 +480,14 @@ def _sampled_events(
         rows["offset"],
         rows["event_time"].cast("int64"),
         *(rows[column] for column in (name_column, *_SCALAR_COLUMNS, *_MAP_COLUMNS)),
+        pa.array(_hash_events(rows)),
     ]
-    for offset, *cells, values, attributes in zip(*(column.to_pylist() for column in columns), strict=True):
+    for offset, *cells, values, attributes, copy in zip(*(column.to_pylist() for column in columns), strict=True):
         position = f"{topic.name}/{partition}/{offset}"
         record = records[offset]
         record_fields = position, partition, record.key, record.timestamp * 1_000, odd_fields.get(offset, ())
         # `cells` are in the order of the fields from `time` to `checksum`.
-        event_fields = *cells, dict(values or ()), dict(attributes or ())
+        event_fields = *cells, dict(values or ()), dict(attributes or ()), copy
         yield SampledEvent(*(*record_fields, *event_fields))
 
 

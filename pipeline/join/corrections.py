@@ -15,7 +15,7 @@ from pipeline.join.open_events import CloseInput, pieces_at
 from sinks.formats.arrays import Booleans, Integers, map_lookup, to_mask
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts
 from unit_metrics.kernel.corrections import Versions, has_own_time, hash_subjects
-from unit_metrics.kernel.duplicates import find_duplicates, rank_versions
+from unit_metrics.kernel.duplicates import rank_versions
 
 
 class CountedOutcomes(NamedTuple):
@@ -41,20 +41,17 @@ def find_counted_outcomes(
     outcomes = np.flatnonzero(is_in_window & events.kind.where("outcome".__eq__))
     window = fates.window[outcomes]
 
-    subject, version, checksum = (np.empty_like(outcomes) for _ in range(3))
-    columns = ["event", "event_id", "checksum", "values"]
-    for piece, rows in pieces_at(inputs.sources, events.row_ids[outcomes], columns, piece_bytes):
+    subject, version = np.empty((2, len(outcomes)), np.int64)
+    for piece, rows in pieces_at(
+        inputs.sources, events.row_ids[outcomes], ["event", "event_id", "values"], piece_bytes
+    ):
         subject[piece], version[piece] = _read_versions(rows, window[piece])
-        checksum[piece] = rows["checksum"].fill_null(0).to_numpy()
 
-    copy = np.where(events.copy[outcomes] < 0, -1 - outcomes, events.copy[outcomes])
-    versions = Versions(subject, version, hash_rows(window, copy), events.time[outcomes], np.ones(len(copy), bool))
-    corrected = versions.correct(NEVER)
-
-    # As in readouts, the checksum chooses among equal versions. Without a version, the join's copy counts.
+    copies = events.copies_in(fates.window, outcomes)
+    corrected = Versions(subject, version, np.asarray(copies.event), copies.time, copies.has_flag).correct(NEVER)
+    copies = copies._replace(event=corrected.copy, version=version, time=corrected.time)
     kept = np.flatnonzero(corrected.counts)
-    order = np.stack([-version, checksum * (version > 0), events.rank[outcomes]])[:, kept]
-    kept = kept[~find_duplicates(corrected.copy[kept], corrected.time[kept], lambda rows: [*order[:, rows]], NEVER)]
+    kept = kept[~copies.at(kept).find_duplicates()]
     kept = kept[~fates.is_mismatched[outcomes[kept]]]
 
     time = corrected.time[kept]

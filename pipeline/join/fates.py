@@ -8,6 +8,7 @@ intervals are half-open.
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
+from zlib import crc32
 
 import numpy as np
 import numpy.typing as npt
@@ -15,7 +16,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.fates import UNJOINED_REASONS
-from contracts.wire.columns import KINDS
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, pieces_at, rows_at
 from pipeline.join.windows import JoinWindows, find_openers
 from sinks.formats.arrays import (
@@ -23,22 +23,17 @@ from sinks.formats.arrays import (
     DictionaryColumn,
     Integers,
     equals_neighbour,
-    is_run_start,
-    to_mask,
     to_microseconds,
 )
 from sinks.formats.segments import SegmentReader
+from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.duplicates import COPY_COLUMNS, Copies, hash_copies
 
 FATES: Final = ("undecided", "decided_before", "joined", *UNJOINED_REASONS)
 UNDECIDED, _DECIDED_BEFORE, JOINED, LATE, DUPLICATE, _OUTSIDE_WINDOW, NO_EXPOSURE = range(len(FATES))
 
 ASSIGNMENT_COLUMNS: Final = ["flag_key", "unit_id", "variation"]
-_JOIN_COLUMNS: Final = [*ASSIGNMENT_COLUMNS, "event_time", "kind", "contract_version", "event_id"]
-_MIN_BLOCK_BYTES: Final = 256
-"""To order simultaneous events, their raw bytes are compared in blocks of at least this size.
-
-Most events already differ in the first block.
-"""
+_JOIN_COLUMNS: Final = [*ASSIGNMENT_COLUMNS, "contract_version", "offset", *sorted(COPY_COLUMNS)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +45,18 @@ class JoinEvents:
     assignment: Integers
     time: Integers
     rank: Integers
-    """The event's position by time. Ties within one unit and kind are ordered by their bytes, then by offset."""
-    copy: Integers
-    """A number that all duplicates of an event share, or -1. Only the first duplicate in a window counts."""
+    """The event's position in the order of time, checksum and offset."""
+    copies: Copies
+    """Without versions: a correction changes the metrics of a fact, but no fate."""
     kind: DictionaryColumn
     flag: DictionaryColumn
     variation: DictionaryColumn
     contract: DictionaryColumn
+
+    def copies_in(self, window: Integers, rows: Integers) -> Copies:
+        """Return some events, which are copies only within a window: another close may decide the other windows."""
+        copies = self.copies.at(rows)
+        return copies._replace(event=hash_rows(window[rows], copies.event))
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +109,7 @@ def decide_fates(inputs: CloseInput, events: JoinEvents, closed: JoinWindows) ->
     # also lie in a window.
     fate = np.full(len(window), UNDECIDED, np.int8)
     fate[joined] = JOINED
-    fate[joined[_is_copy(window[joined], events.copy[joined], events.rank[joined])]] = DUPLICATE
+    fate[joined[events.copies_in(window, joined).find_duplicates()]] = DUPLICATE
     fate[expired] = np.where(follows_window, _OUTSIDE_WINDOW, NO_EXPOSURE)
     fate[is_past] = np.where(is_new[is_past], LATE, _DECIDED_BEFORE)
     closing = np.flatnonzero(closes)
@@ -170,16 +170,6 @@ def _next_best_window(inputs: CloseInput, events: JoinEvents, unmatched: Integer
     return window
 
 
-def _is_copy(window: Integers, copy: Integers, rank: Integers) -> Booleans:
-    """Return a mask of the events that duplicate an earlier event in the same window. Duplicates share `copy`."""
-    is_copy = np.zeros(len(window), np.bool_)
-    # Compare only within a window, because another close may decide the events of other windows.
-    with_copies = np.flatnonzero(copy >= 0)
-    with_copies = with_copies[np.lexsort((rank[with_copies], copy[with_copies], window[with_copies]))]
-    is_copy[with_copies] = ~is_run_start(window[with_copies], copy[with_copies])
-    return is_copy
-
-
 # ── Reading the events in order ───────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -191,21 +181,22 @@ def read_events(
     Only small columns are read. Large columns are read later, in pieces, and only for the events that need them.
     """
     rows = rows_at(inputs.sources, row_ids, _JOIN_COLUMNS)
+    if rows["checksum"].null_count:
+        rows = _with_checksums(rows, inputs.sources, row_ids, piece_bytes)
     time = to_microseconds(rows["event_time"])
-    kind = DictionaryColumn.encode(rows["kind"])
     version = DictionaryColumn.encode(rows["contract_version"])
     unit, assignment, closed_windows = read_assignments(rows, closed)
 
-    unit_and_kind = unit * len(KINDS) + kind.codes
-    rank, same_bytes = rank_events(time, unit_and_kind, inputs.sources, row_ids, piece_bytes)
+    copies = Copies.without_versions(hash_copies(rows, _number_texts), time, rows["checksum"].to_numpy())
+    copies = copies._replace(position=rows["offset"].to_numpy())
     events = JoinEvents(
         row_ids=row_ids,
         unit=unit,
         assignment=assignment,
         time=time,
-        rank=rank,
-        copy=_number_copies(rows["event_id"], kind, same_bytes),
-        kind=kind,
+        rank=_rank_by_time(copies),
+        copies=copies,
+        kind=DictionaryColumn.encode(rows["kind"]),
         flag=DictionaryColumn.encode(rows["flag_key"]),
         variation=DictionaryColumn.encode(rows["variation"]),
         contract=DictionaryColumn(version.codes, [inputs.contracts[name] for name in version.values]),
@@ -226,17 +217,17 @@ def read_assignments(events: pa.Table, closed: pa.Table) -> tuple[Integers, Inte
     return unit, assignment, windows
 
 
-def _number_copies(event_ids: pa.ChunkedArray, kind: DictionaryColumn, same_bytes: Integers) -> Integers:
-    """Return `JoinEvents.copy`. Events with an ID are compared by kind and ID; other events keep `same_bytes`."""
-    ids = event_ids.combine_chunks().dictionary_encode().indices.fill_null(-1).to_numpy().astype(np.int64)
-    with_id = np.flatnonzero(ids >= 0)
-    ids = ids[with_id]
-    is_repeated = np.bincount(ids)[ids] > 1
+def _with_checksums(rows: pa.Table, sources: Sequence[SegmentReader], row_ids: RowIds, piece_bytes: int) -> pa.Table:
+    """Compute the checksums that the open events of the lake formats 1 and 2 lack."""
+    pieces = (events["value"].to_pylist() for _, events in pieces_at(sources, row_ids, ["value"], piece_bytes))
+    computed = np.array([crc32(value) for values in pieces for value in values], np.uint32).view(np.int32)
+    checksums = pc.coalesce(rows["checksum"], pa.array(computed))
+    return rows.set_column(rows.column_names.index("checksum"), "checksum", checksums)
 
-    copy = same_bytes.copy()
-    first_unused = len(same_bytes)
-    copy[with_id] = np.where(is_repeated, first_unused + ids * len(KINDS) + kind.codes[with_id], -1)
-    return copy
+
+def _number_texts(texts: pa.ChunkedArray) -> Integers:
+    """Return a number from 1 for each distinct text. Unlike hashes, the numbers of two IDs are never equal."""
+    return np.asarray(texts.combine_chunks().dictionary_encode().indices.fill_null(-1), np.int64) + 1
 
 
 def _number_units(rows: pa.Table) -> tuple[Integers, Integers]:
@@ -255,65 +246,12 @@ def _number_units(rows: pa.Table) -> tuple[Integers, Integers]:
     return unit, unit * len(names) + variation.map_to_integers(names.__getitem__)
 
 
-def rank_events(
-    time: Integers, unit_and_kind: Integers, sources: Sequence[SegmentReader], row_ids: RowIds, piece_bytes: int
-) -> tuple[Integers, Integers]:
-    """Return each event's position in time order, and a group number that its duplicates share.
+def _rank_by_time(events: Copies) -> Integers:
+    """Return `JoinEvents.rank`. Simultaneous events are in the order of copies, so no duplicate opens a window."""
+    order = np.argsort(events.time, kind="stable")
+    is_tied = equals_neighbour(events.time[order])
+    order[is_tied] = events._replace(event=events.time).sort(order[is_tied])
 
-    Events of the same time start with the same rank. Ties are then broken by unit and kind, by bytes, by checksum,
-    and by offset. Events that only their offsets tell apart are duplicates; all others have the group number -1.
-
-    Row IDs must ascend. Raw values are read only for tied events, because reading all values would dominate the close.
-    """
-    order = np.argsort(time, kind="stable")
     rank = np.empty_like(order)
-    rank[order] = _run_starts(time[order])
-    tied = order[equals_neighbour(time[order])]
-    tied = _break_ties(rank, tied, pa.array(unit_and_kind[tied]))
-
-    # One block of each value is compared at a time, so that no value is held whole.
-    block_bytes = max(4 * piece_bytes // max(len(tied), 1), _MIN_BLOCK_BYTES)
-    start = 0
-    while len(tied):
-        blocks = pa.chunked_array(
-            chunk
-            for _, piece in pieces_at(sources, row_ids[tied], ["value"], piece_bytes)
-            for chunk in pc.binary_slice(piece["value"], start, start + block_bytes).cast(pa.large_binary()).chunks
-        ).combine_chunks()
-        longer = tied[pc.binary_length(blocks).to_numpy() == block_bytes]
-        tied = np.intersect1d(_break_ties(rank, tied, blocks), longer, assume_unique=True)
-        start += block_bytes
-
-    tied = np.flatnonzero(np.bincount(rank)[rank] > 1)
-    checksums = rows_at(sources, row_ids[tied], ["checksum"])["checksum"]
-    _break_ties(rank, tied, checksums.combine_chunks().fill_null(0))
-
-    is_duplicate = np.bincount(rank)[rank] > 1
-    copy = np.where(is_duplicate, rank, -1)
-    offsets = rows_at(sources, row_ids[is_duplicate], ["offset"])["offset"]
-    _break_ties(rank, np.flatnonzero(is_duplicate), offsets.combine_chunks())
-    return rank, copy
-
-
-def _break_ties(rank: Integers, rows: Integers, key: pa.Array) -> Integers:
-    """Order rows of equal rank by a further key, updating `rank`. Return the rows that are still tied, ascending.
-
-    For example, the ranks 4, 4, 4 with the keys b, a, a become 6, 4, 4.
-    """
-    columns = pa.record_batch({"rank": rank[rows], "key": key})
-    order = pc.sort_indices(columns, [("rank", "ascending"), ("key", "ascending")])
-    rows = rows[order.to_numpy()]
-    key = key.take(order)
-
-    old_rank: Integers = rank[rows]
-    starts_group = is_run_start(old_rank)
-    starts_group[1:] |= to_mask(pc.not_equal(key[1:], key[:-1]))
-    group = np.cumsum(starts_group, dtype=np.int64)
-    rank[rows] = old_rank + _run_starts(group) - _run_starts(old_rank)
-    return np.sort(rows[equals_neighbour(group)])
-
-
-def _run_starts(key: Integers) -> Integers:
-    """Return for each entry the index at which its run of equal keys starts."""
-    first = np.flatnonzero(is_run_start(key))
-    return np.repeat(first, np.diff(first, append=len(key)))
+    rank[order] = np.arange(len(order))
+    return rank

@@ -7,18 +7,15 @@ the event first arrived. A rerouted or replayed record has that position in a he
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
 
 import numpy as np
-import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.dead_letters import CHECKSUM_HEADER, first_position
 from contracts.records import Headers
 from contracts.wire.columns import EVENT
-from sinks.formats.arrays import Booleans, Integers
-
-_MIXERS: Final = np.array([0x9E3779B1, 0x85EBCA77], np.uint32)  # odd, so that different offsets keep different products
+from sinks.formats.arrays import Booleans
+from unit_metrics.kernel.duplicates import hash_positions
 
 
 def identify(
@@ -40,7 +37,7 @@ def identify(
         elif is_positioned[row] and (position := first_position(headers[row])):
             positions[row] = position[2:]
 
-    checksums[is_positioned] ^= _hash_positions(positions[is_positioned])
+    checksums[is_positioned] ^= hash_positions(*positions[is_positioned].T)
     return _with_checksums(events, pa.array(checksums))
 
 
@@ -55,12 +52,6 @@ def without_plain_checksums(unit_events: pa.RecordBatch, is_undated: Booleans) -
 
 def _with_checksums(events: pa.RecordBatch, checksums: pa.Array) -> pa.RecordBatch:
     return events.set_column(EVENT.get_field_index("checksum"), EVENT.field("checksum"), checksums)
-
-
-def _hash_positions(positions: Integers) -> npt.NDArray[np.int32]:
-    """Return 32 bits for each pair of partition and offset. They are not 0 for the first record of a topic."""
-    hashes: npt.NDArray[np.uint32] = (positions + 1).astype(np.uint32) @ _MIXERS
-    return hashes.view(np.int32)
 
 
 def _stated_checksum(headers: Headers) -> int | None:

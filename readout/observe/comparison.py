@@ -65,7 +65,8 @@ def add_comparison(
 
     losses, gap_notes = records.read_losses(population, entered)
     if entered:
-        losses = replace(losses, equal_events=count_equal_events(population, entered))
+        equal = count_equal_events(population, entered)
+        losses = replace(losses, equal_events=equal.dropped, counted_equal_events=equal.counted)
     if metadata.relay and entered:
         losses = with_relay_losses(losses, metadata.relay, population, entered)
     provisional = read_provisional_metrics(population)

@@ -147,7 +147,7 @@ def _observe(
             store.add([detector.key for detector in group], observed.at(is_known))
         progress("Reading events", count / records.snapshot.rows)
 
-    readers = [detector for detector in detectors if detector.reads_tables]
+    readers = [detector for detector in detectors if detector.reads_unit_events]
     if readers and records.has_files("unit_events"):
         for events in _within(span, records.query("SELECT * EXCLUDE (record_time) FROM unit_events")):
             for detector in readers:

@@ -59,6 +59,8 @@ class EventFilter(NamedTuple):
     """The flags whose events are also read from the lake's tables, each with the length of its fact window."""
     until: Instant = ALL_TIME.until
     """Files that have only later events are skipped. Other files may still yield such events."""
+    with_unit_events: bool = False
+    """Whether to read the events without a flag even if there are no `windows`."""
 
     def may_match(self, segment: SegmentRef) -> bool:
         recent_flags = {flag for flag, latest in segment.flags.items() if latest >= self.since}
@@ -173,10 +175,14 @@ class NewEvents:
         return [*filter(self._is_recent, table_files(self.storage, manifest.model_copy(update={"files": ()})))]
 
     def _is_recent(self, file: FileRef) -> bool:
-        if file.table not in _TABLES or not self.event_filter.windows or day_of(file) > self.event_filter.until:
+        wanted = self.event_filter
+        is_read = (
+            file.table in _TABLES if wanted.windows else wanted.with_unit_events and file.table == UNIT_EVENTS_SOURCE
+        )
+        if not is_read or day_of(file) > wanted.until:
             return False
-        last_window_end = day_of(file) + DAY + max(self.event_filter.windows.values())
-        return (file.max_event_time or last_window_end) >= self.event_filter.since
+        last_window_end = day_of(file) + DAY + max(wanted.windows.values(), default=0)
+        return (file.max_event_time or last_window_end) >= wanted.since
 
     def _read_file(
         self, file: FileRef | SegmentRef, manifest: Manifest, position: ReadPosition

@@ -240,6 +240,7 @@ class RecentEvents:
             columns=columns_of_all(detectors),
             flags={detector.contract.flag_key for detector in detectors},
             windows={contract.flag_key: contract.window_us for contract in contracts_with_tables},
+            with_unit_events=any(detector.reads_unit_events for detector in detectors),
         )
         added = [detector for detector in detectors if detector not in self._buffers]
         buffers = {detector: _RuleBuffer.empty(detector, self._partitions) for detector in added}
@@ -260,7 +261,7 @@ class RecentEvents:
     def _observe(
         self, detectors: Sequence[Detector[Any]], source: str, events: pa.Table
     ) -> Iterator[tuple[Detector[Any], EventArrays]]:
-        readers = [detector for detector in detectors if source == SEGMENTS_SOURCE or detector.reads_tables]
+        readers = [detector for detector in detectors if _reads(detector, source)]
         for rows, cache_keys in _split_by_readers(readers, source, events):
             observed: dict[object, EventArrays] = {}
             for detector, cache_key in cache_keys.items():
@@ -328,12 +329,18 @@ def is_sampled(units: Integers, one_in: Integers | int, partitions: int) -> Bool
     return np.asarray(earlier_slots + slot_in_partition < partitions)
 
 
+def _reads(detector: Detector[Any], source: str) -> bool:
+    if source == UNIT_EVENTS_SOURCE:
+        return detector.reads_unit_events
+    return source == SEGMENTS_SOURCE or detector.reads_tables
+
+
 def _split_by_readers(
     readers: Sequence[Detector[Any]], source: str, events: pa.Table
 ) -> Iterator[tuple[pa.Table, Mapping[Detector[Any], object]]]:
     """Yield the events of each flag and kind, with their rules. Rules with the same key share their observations."""
     if source == UNIT_EVENTS_SOURCE:
-        yield events, {detector: detector for detector in readers}
+        yield events, {rule: rule.outcomes_key if isinstance(rule, OutageDetector) else rule for rule in readers}
         return
 
     groups = DictionaryColumn.encode(events["flag_key"]).zip_with(DictionaryColumn.encode(events["kind"]))

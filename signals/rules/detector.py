@@ -19,7 +19,7 @@ from contracts.durations import MINUTE, Duration, Instant
 from contracts.flag_files.fields import RollbackRule, TelemetryRule
 from contracts.flags import Contract
 from contracts.wire.columns import Kind
-from signals.rules.queries import signal_events_sql, signal_window_sql
+from signals.rules.queries import signal_window_sql
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
 from signals.statistics.closures import Closures
 from signals.statistics.usual import RouteHistory
@@ -28,6 +28,7 @@ from signals.unit_values.observations import EventArrays, Observations
 from signals.unit_values.observing import BASIC_COLUMNS
 from signals.unit_values.requests import REQUEST_COLUMNS, observe_calls, requests_sql, requests_under_way
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
+from sinks.sql_text import literal
 from unit_metrics.kernel.arrays import NEVER, Floats
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.call_outcomes import MAX_DURATION
@@ -275,7 +276,12 @@ class Detector(ABC, Generic[Rule]):
         with_events = {*np.unique(observations.variation).tolist()}
         return retired - {name for number, name in enumerate(sorted(self.contract.variations)) if number in with_events}
 
-    def shrink(self, observations: EventArrays, now: Instant) -> EventArrays:  # noqa: ARG002
+    @property
+    def reads_unit_events(self) -> bool:
+        """Whether the rule observes events without a flag."""
+        return self.reads_tables
+
+    def shrink(self, observations: Observations, now: Instant) -> Observations:  # noqa: ARG002
         """Drop the least important observations. Called when there are too many to keep in memory."""
         return observations
 
@@ -383,6 +389,13 @@ class OutageDetector(Detector[Rule]):
     def outcomes_key(self) -> object:
         return self.contract, self.call_event
 
+    @property
+    def reads_unit_events(self) -> bool:
+        return True
+
+    def shrink(self, observations: CallEvents, now: Instant) -> CallEvents:  # noqa: ARG002
+        return observations.without_foreign_bills()
+
     def observe(self, events: pa.Table) -> CallEvents:
         return observe_calls(self.contract, events, self.call_event)
 
@@ -397,9 +410,10 @@ class OutageDetector(Detector[Rule]):
 
         `rest` continues the WHERE clause that selects requests, and `only` the one that selects events.
         """
-        events = signal_events_sql(signal, f"kind <> 'guardrail'{only}", before=self.lookback, after=MAX_DURATION)
+        events = f"flag_key = {literal(signal.flag_key)} AND kind <> 'guardrail'{only}"
+        times = signal_window_sql(signal, before=self.lookback, after=MAX_DURATION)
         units = f"SELECT variation, unit_id, {value} AS value\n  FROM requests\n  WHERE {signal_window_sql(signal)}"  # noqa: S608 - our own expressions
-        return f"{requests_sql(self.contract, events, self.call_event)}, units AS (\n  {units} {rest}\n)"
+        return f"{requests_sql(self.contract, events, times, self.call_event)}, units AS (\n  {units} {rest}\n)"
 
     @abstractmethod
     def find_suspects(

@@ -62,6 +62,10 @@ class ExcludedCustomersDetector(FailureRateDetector):
     def outcomes_key(self) -> object:
         return self
 
+    @property
+    def reads_unit_events(self) -> bool:
+        return False
+
     def scope(self, variation: str | None, segment: str | None = None) -> SignalScope:  # noqa: ARG002
         return super().scope(variation, self.segment)
 

@@ -49,9 +49,10 @@ class EventArrays(EventRows):
     key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """A hash shared by the copies of an event; 0 if there are none."""
     rank: Integers = field(default_factory=lambda: np.empty(0, np.int64))
-    """Orders the copies of an event. It is the checksum, or the order of arrival for an event without a flag."""
+    """The order of publication of an event without a flag."""
+    checksum: Codes = field(default_factory=lambda: np.empty(0, np.int32))
     version: Integers = field(default_factory=lambda: np.empty(0, np.int64))
-    """The version of an outcome. The highest version counts, whatever its rank."""
+    """The version of an outcome."""
     subject: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """A hash shared by an outcome and its corrections; 0 for a change from the relay."""
 
@@ -80,12 +81,15 @@ class EventArrays(EventRows):
 class StepArrays(EventArrays):
     """The observations of a metric that counts requests. The added columns are as in `Attempts` and `TimedOutcomes`."""
 
+    copy: Integers = field(default_factory=lambda: np.empty(0, np.int64))
+    """A hash shared by the copies of an exposure, whose `key` may be its trace."""
     call_id: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     request_key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     marks: Codes = field(default_factory=lambda: np.empty(0, np.uint8))
-    checksum: Codes = field(default_factory=lambda: np.empty(0, np.int32))
     is_from_client: Booleans = field(default_factory=lambda: np.empty(0, bool))
     latency: Floats = field(default_factory=lambda: np.empty(0))
+    cost: Floats = field(default_factory=lambda: np.empty(0))
+    tokens: Floats = field(default_factory=lambda: np.empty(0))
 
 
 _Rows = TypeVar("_Rows", bound=EventRows)

@@ -46,15 +46,14 @@ from sinks.formats.arrays import (
     DictionaryColumn,
     Integers,
     id_lookup,
-    map_entries,
     map_lookup,
     meet_conditions,
     to_microseconds,
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set
-from unit_metrics.kernel.calls import ATTEMPT_COLUMNS
+from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, read_checksums
 from unit_metrics.kernel.corrections import has_own_time, hash_subjects
-from unit_metrics.kernel.duplicates import OFFSET_BITS, rank_versions
+from unit_metrics.kernel.duplicates import COPY_COLUMNS, hash_copies, rank_versions, read_positions
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
 from unit_metrics.kernel.event_readings import find_unreadable, read_field
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, truncate_unit_hashes
@@ -67,17 +66,17 @@ BASIC_COLUMNS: Final = frozenset({"kind", "event_time", "unit_id", "variation"})
 
 def required_columns(metric: Metric | RatioMetric) -> set[str]:
     """Return the columns that a metric needs from events with a flag, in addition to `BASIC_COLUMNS`."""
-    columns = {"event", "segments", "assignment_unit", "values", "event_id", "checksum"}
+    columns = {"segments", "assignment_unit", "values", *COPY_COLUMNS}
     for part in metric.parts:
         if part.where or part.unit:
             columns.add("attributes")
         if part.where:
             columns.add("contract_version")
         if part.reads == "guardrail":
-            columns |= {"guardrail", *GUARDRAIL_CONDITION_FIELDS}
+            columns |= {*GUARDRAIL_CONDITION_FIELDS}
         if part.table:
             columns.add("trace_id")
-        if part.step_rule:
+        if part.needs_requests:
             columns |= ATTEMPT_COLUMNS
     return columns
 
@@ -143,19 +142,6 @@ def states_at(contract: Contract, time: Integers) -> DictionaryColumn:
     return DictionaryColumn(np.searchsorted([since for _, since in contract.states], time, side="right"), names)
 
 
-def _duplicate_keys(events: pa.Table) -> Integers:
-    """Return a hash that all copies of an event share: of its ID, or else of its time and content."""
-    keys = hash_texts(events["event_id"])
-    if not events["event_id"].null_count:
-        return keys
-
-    content = _integers(events["checksum"])
-    if not _has_flag(events):  # without an ID, these have a checksum only if they have no timestamp
-        content = hash_rows(content, _hash_maps(events["attributes"]))
-    content_keys = hash_rows(to_microseconds(events["event_time"]), content, _hash_maps(events["values"]))
-    return np.where(keys != 0, keys, content_keys)
-
-
 def _observe_exposures(
     contract: Contract, metric: Metric | RatioMetric, events: pa.Table, segment_of: Callable[[pa.Table], Integers | int]
 ) -> EventArrays:
@@ -172,7 +158,7 @@ def _observe_exposures(
         rows.unit = truncate_unit_hashes(hash_texts(owners))
     if any(part.table and part.table.traces_of for part in metric.parts):
         rows.key = hash_texts(events["trace_id"])
-    if any(part.step_rule for part in metric.parts):
+    if any(part.needs_requests for part in metric.parts):
         rows = observe_attempts(rows, events)
 
     state = states_at(contract, rows.time)
@@ -211,19 +197,19 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
     rows.label[:] = label
 
     # Adding `has_flag` keeps an event with a flag from being a duplicate of an event without a flag.
-    rows.key = hash_rows(rows.unit, _duplicate_keys(events) + has_flag)
+    rows.key = hash_rows(rows.unit, hash_copies(events) + has_flag)
+    rows.checksum = read_checksums(events)
     rows.subject = hash_subjects(events["event_id"], hash_rows(rows.unit) + has_flag)
     rows.version = rank_versions(_read_marker(events, VERSION_MARKER))
     if rows.version.any():
         rows.subject[has_own_time(partial(_read_marker, events))] = 0
 
+    if part.needs_requests:
+        rows = observe_steps(rows, events)
     if has_flag:
-        rows.rank = _integers(events["checksum"])
-        if part.step_rule:
-            rows = observe_steps(rows, events)
         return rows.at(rows.variation >= 0)
 
-    rows.rank = _integers(events["generation"]) << OFFSET_BITS | _integers(events["offset"])
+    rows.rank = read_positions(events)
     if not rows.version.any():
         return rows
 
@@ -249,15 +235,13 @@ def _rank_latest_version_first(rows: EventArrays, events: pa.Table) -> EventArra
     is_row_change = np.asarray(sequence.is_valid())
     is_deleted = np.asarray(map_lookup(events["values"], DELETED_MARKER).is_valid())
 
-    # The lowest rank wins, so negating a rank prefers the latest event.
-    arrival_rank = np.where(rows.version > 0, -rows.rank, rows.rank)
     versions = replace(
         rows,
         unit=np.where(is_deleted, ALWAYS_SAMPLED_UNIT, rows.unit),
         value=np.where(is_deleted, IGNORED, rows.value),
         # The key of a database row omits the unit, because an update may move the row to another unit.
         key=np.where(is_row_change, hash_texts(events["event_id"]), rows.key),
-        rank=np.where(is_row_change, -_integers(sequence), arrival_rank),
+        rank=np.where(is_row_change, _integers(sequence), rows.rank),
     )
 
     # A change also replaces any copy that came without a version. Such a copy has the key that includes the unit.
@@ -301,15 +285,6 @@ def _has_flag(events: pa.Table) -> bool:
 
 def _equals(column: pa.ChunkedArray, expected: str | None) -> Booleans:
     return DictionaryColumn.encode(column).where(lambda text: text == expected)
-
-
-def _hash_maps(maps: pa.ChunkedArray) -> Integers:
-    """Return a hash of each map that does not depend on the order of its keys."""
-    keys, values, row = map_entries(maps)
-    numbers = hash_texts(values) if pa.types.is_string(values.type) else values.to_numpy()
-    hashes = np.zeros(len(maps), np.int64)
-    np.add.at(hashes, row, hash_rows(hash_texts(keys), numbers))
-    return hashes
 
 
 def _integers(column: pa.ChunkedArray | pa.Array) -> Integers:

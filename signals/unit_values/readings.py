@@ -15,7 +15,7 @@ from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_st
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, list_ranges, unit_time_keys
 from unit_metrics.kernel.corrections import Versions
-from unit_metrics.kernel.duplicates import find_duplicates
+from unit_metrics.kernel.duplicates import Copies
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.tasks.distribution import WeightedDistribution
 
@@ -150,21 +150,18 @@ class MetricReadings:
 def deduplicate_readings(readings: EventArrays, within: Duration) -> EventArrays:
     """Return the readings without duplicates, in order of unit, time and checksum.
 
-    Among the copies of an event, the highest version counts. In a tie, the earliest copy counts, or the copy with the
-    lowest rank if the event has no flag. The relay's change of such an event replaces it at any distance in time.
+    The relay's change of an event without a flag replaces that event at any distance in time.
     """
     if readings.version.any():
         readings = _apply_corrections(readings, within)
     has_key = readings.key != 0
     events = readings.at(has_key)
     has_flag = events.variation != ANY_VARIATION
-
-    def order(rows: Integers) -> list[Integers]:
-        return [-events.version[rows], events.time[rows] * has_flag[rows], events.rank[rows], -rows]
+    copies = Copies(events.key, events.version, events.time, events.checksum, events.rank, has_flag)
 
     max_distance = np.where((events.version > 0) & (events.subject == 0) & ~has_flag, NEVER, within)
     is_original = ~has_key
-    is_original[has_key] = ~find_duplicates(events.key, events.time, order, max_distance)
+    is_original[has_key] = ~copies.find_duplicates(max_distance)
     return _break_ties(readings.at(is_original).by_unit())
 
 
@@ -183,12 +180,12 @@ def _apply_corrections(readings: EventArrays, within: Duration) -> EventArrays:
 
 
 def _break_ties(readings: EventArrays) -> EventArrays:
-    """Order a unit's simultaneous readings without bias: by checksum, or by a hash if they have no flag."""
+    """Order a unit's simultaneous readings without bias: by checksum, or by a hash if they have none."""
     rows = np.flatnonzero(equals_neighbour(readings.unit, readings.time))
     if not len(rows):
         return readings
     tied = readings.at(rows)
-    checksum = np.where(tied.variation == ANY_VARIATION, hash_rows(tied.unit, tied.key, tied.value), tied.rank)
+    checksum = np.where(tied.checksum == 0, hash_rows(tied.unit, tied.key, tied.value), tied.checksum)
     order = np.arange(len(readings))
     order[rows] = rows[np.lexsort((checksum, tied.time, tied.unit))]
     return readings.at(order)

@@ -12,7 +12,7 @@ from signals.unit_values.observations import EventArrays
 from sinks.formats.arrays import Integers
 from sinks.sql_text import literal
 from unit_metrics.kernel.arrays import NEVER
-from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
+from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents, select_bills
 from unit_metrics.kernel.eligibility import is_excluded, is_excluded_sql
 from unit_metrics.kernel.requests import Requests
 
@@ -37,7 +37,9 @@ class RequestReadings(EventArrays):
 
 
 def observe_calls(contract: Contract, events: pa.Table, call_event: str) -> CallEvents:
-    """Return the call outcomes, and the exposures that the flag file does not exclude."""
+    """Return the call outcomes or bills, and the exposures that the flag file does not exclude."""
+    if "variation" not in events.column_names:
+        events = select_bills(events, call_event)
     calls = CallEvents.of(contract, events, call_event)
     return calls.at(calls.is_needed & ~(calls.is_exposure & is_excluded(contract, events)))
 
@@ -79,13 +81,18 @@ def end_times(starts: Integers, arrivals: Integers) -> Integers:
     return np.where(is_backlog, starts, arrivals)
 
 
-def requests_sql(contract: Contract, events: str, call_event: str) -> str:
-    """Return the start of a query that defines `requests`, given the condition that selects events."""
+def requests_sql(contract: Contract, events: str, times: str, call_event: str) -> str:
+    """Return the start of a query that defines `requests`, given the conditions on the flag's events and on times."""
     requests = f"source.requests(records, {literal(contract.version)}, {literal(call_event)})"
-    return (
-        f"WITH requests AS (\n  SELECT unnest({requests}, recursive := true)\n  FROM source.records\n"  # noqa: S608 - escaped
-        f"  WHERE {events}\n    AND (kind <> 'exposure' OR NOT {is_excluded_sql(contract)})\n)"
-    )
+    return f"""WITH records AS (
+  FROM source.records
+  WHERE {events} AND (kind <> 'exposure' OR NOT {is_excluded_sql(contract)})
+  UNION ALL BY NAME FROM source.bills
+), requests AS (
+  SELECT unnest({requests}, recursive := true)
+  FROM records
+  WHERE {times}
+)"""  # noqa: S608 - escaped
 
 
 def _count_simultaneous(times: Integers) -> Integers:

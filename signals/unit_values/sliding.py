@@ -147,7 +147,7 @@ def select_recent(metric: Metric, events: EventArrays, since: Instant) -> EventA
     Sorting all events of the `LOOKBACK` would take five times as long.
     """
     is_recent = events.time >= since - ALLOWED_EARLINESS
-    needs_earlier_readings = aggregate_traits(metric.aggregate).reduction.picks == "first" or bool(metric.step_rule)
+    needs_earlier_readings = aggregate_traits(metric.aggregate).reduction.picks == "first" or metric.needs_requests
     is_context = (events.time >= since - LOOKBACK) & (events.is_exposure | needs_earlier_readings)
     has_readings = np.zeros(_FILTER_SIZE, bool)  # a hash collision only keeps a few extra events
     has_readings[events.unit[is_recent & ~events.is_exposure] & _FILTER_SIZE - 1] = True

@@ -7,10 +7,10 @@ import pyarrow as pa
 
 from contracts.flags import Metric
 from signals.unit_values.observations import IGNORED, EventArrays, StepArrays
-from unit_metrics.kernel.arrays import NEVER, hash_rows
+from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.call_outcomes import TimedOutcomes
 from unit_metrics.kernel.calls import Attempts
-from unit_metrics.kernel.duplicates import find_duplicates
+from unit_metrics.kernel.duplicates import Copies, hash_copies
 from unit_metrics.kernel.steps import Steps
 
 
@@ -18,7 +18,7 @@ def observe_attempts(rows: EventArrays, exposures: pa.Table) -> StepArrays:
     """Add to the observations of exposures what groups them into requests."""
     attempts = Attempts.of_exposures(rows, exposures)
     columns = {name: getattr(attempts, name) for name in ("call_id", "request_key", "marks", "checksum")}
-    return StepArrays(**vars(rows), **columns)
+    return StepArrays(**vars(rows) | columns, copy=hash_rows(rows.unit, hash_copies(exposures)))
 
 
 def observe_steps(rows: EventArrays, outcomes: pa.Table) -> StepArrays:
@@ -31,7 +31,7 @@ def combine_steps(metric: Metric, exposures: EventArrays, readings: EventArrays)
 
     The readings must have no duplicates, and be in order of unit and time.
     """
-    if not (metric.step_rule and isinstance(exposures, StepArrays) and isinstance(readings, StepArrays)):
+    if not (metric.needs_requests and isinstance(exposures, StepArrays) and isinstance(readings, StepArrays)):
         return readings
     if not exposures.request_key.any():
         return readings
@@ -42,11 +42,8 @@ def combine_steps(metric: Metric, exposures: EventArrays, readings: EventArrays)
 
 
 def _distinct_attempts(exposures: StepArrays) -> Attempts:
-    """Return each attempt once. Copies of an exposure have the same ID, or else the same time and checksum."""
-    time = exposures.time
-    without_id = hash_rows(time, exposures.checksum.astype(np.int64))
-    copy = hash_rows(exposures.unit, np.where(exposures.call_id != 0, exposures.call_id, without_id))
-    distinct = exposures.at(~find_duplicates(copy, time, lambda rows: [time[rows]], NEVER))
+    copies = Copies.without_versions(exposures.copy, exposures.time, exposures.checksum)
+    distinct = exposures.at(~copies.find_duplicates())
     return Attempts(
         time=distinct.time,
         unit=distinct.unit,

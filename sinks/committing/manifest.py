@@ -20,7 +20,7 @@ from sinks.storage import DAMAGED_FILE_FIX, BlockedFile, StoredFile
 RETIRED_FILE_GRACE: Final[Duration] = 600_000_000
 """How long a file is kept after it has gone out of use, so that running queries can finish."""
 
-SCHEMA_VERSION: Final = 11
+SCHEMA_VERSION: Final = 12
 """The lake format that this software writes; it refuses later ones. See `sinks.maintenance.takeover`."""
 
 LOCAL_TOPIC_ID: Final = "local-import"

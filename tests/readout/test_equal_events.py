@@ -33,3 +33,4 @@ def test_equal_events(tmp_path, variation, fields, revenue, said):
     assert play.ask("SELECT sum(values['amount']) FROM events_once") == [(revenue,)]
     assert play.ask("SELECT sum(revenue) FROM units_route") == [(revenue,)]
     assert ("4 events without an eventId" in str(proof)) == said
+    assert ("at least 4 outcomes without an eventId and a timestamp" in str(proof)) == (revenue == 60)

@@ -172,7 +172,8 @@ def _lacks_a_cost(calls, lists):
     attempt = outcomes.find_attempts(attempts)
     has_list = np.asarray(lists.is_valid())[rows][attempt >= 0]
     outcomes, attempt = outcomes.at(attempt >= 0), attempt[attempt >= 0]
-    requests, request = Requests.of_paired(attempts, outcomes, attempt)
+    requests, usage = Requests.of_paired(attempts, outcomes, attempt)
+    request = usage.by_attempt.request
 
     balance = np.bincount(request[attempt[~has_list]], minlength=len(requests.start))
     began = attempts.time[attempt]

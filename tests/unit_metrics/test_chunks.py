@@ -34,6 +34,7 @@ def test_deduplication_keeps_the_first_of_consecutive_copies(count):
     rng = np.random.default_rng(count)
     copies = rng.choice(rng.integers(2**64, size=count + 1, dtype=np.uint64), count)
     rows = pa.table({"copy": copies, "time": rng.permutation(count), "is_dropped": rng.random(count) < 0.1})
+    rows = rows.append_column("bytes", pa.array(np.zeros(count, np.int32)))
 
     expected = []
     last_seen = {}
@@ -43,4 +44,4 @@ def test_deduplication_keeps_the_first_of_consecutive_copies(count):
         if row["time"] - last_seen.get(row["copy"], -5_000) >= 5_000:
             expected.append(row)
         last_seen[row["copy"]] = row["time"]
-    assert rows.filter(~mark_duplicates(rows, ["time"], 5_000)).sort_by("time").to_pylist() == expected
+    assert rows.filter(~mark_duplicates(rows, 5_000)).sort_by("time").to_pylist() == expected

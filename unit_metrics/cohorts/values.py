@@ -88,7 +88,7 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
         reports=None if events is None else ReportingCounts(events, group.answers(metric.window, per_step=per_step)),
         failures=RequestFailures(group["unanswered"], group["requests"]),
     )
-    values = _excuse_fields(values, group, "retries")
+    values = _excuse_fields(values, group, "retried_attempts")
     if is_expense(metric) and group["cache_hits"].any():
         values = _excuse_cache_hits(values, group, metric)
     if metric.per_call:
@@ -127,7 +127,7 @@ def _excuse_cache_hits(values: GroupValues, group: UnitGroup, metric: Metric) ->
     """Do not treat the cost or time of a cache hit as missing. Cache hits without a value are left out."""
     hits = group["cache_hits"]
     if not declares_missing(metric):
-        is_cached = (hits > 0) & (hits + group["retries"] == group["attempts"]) & ~values.has_rows
+        is_cached = (hits > 0) & (hits + group["retried_attempts"] == group["attempts"]) & ~values.has_rows
         values = replace(values, is_due=values.is_due & ~(is_cached & np.isnan(values.total)), is_cached=is_cached)
     if values.reports:
         events, answers = values.reports

@@ -20,6 +20,7 @@ from unit_metrics.kernel.call_outcomes import (
     outcome_preferences,
 )
 from unit_metrics.kernel.calls import Attempts, CallMark
+from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import EntryWindows, EventRanges, UnitEvents, first_rows
@@ -31,7 +32,7 @@ OUTCOME_COLUMNS: Final = {
     **dict.fromkeys(["call_id", "request_key"], pa.int64()),
     **dict.fromkeys(["is_from_client", "is_cached", "is_hedged"], pa.bool_()),
     **dict.fromkeys(["preference", "faults"], pa.int8()),
-    **dict.fromkeys(["latency", "cost"], pa.float64()),
+    **dict.fromkeys(["latency", "cost", "tokens"], pa.float64()),
 }
 """The columns that readings have for `CallOutcomes`."""
 
@@ -42,9 +43,10 @@ class CallRoles:
     def __init__(self, contract: Contract, calls: UnitEvents, readings: UnitEvents) -> None:
         self.is_attempt = ~CallMark.EVALUATION.is_in(calls["marks"])
         attempts = as_attempts(calls.without(~self.is_attempt))
-        may_have_steps = len(find_shared_keys(attempts)) > 0
+        has_bills = readings["request_key"][readings["named"] == ANY_VARIATION].any()
+        may_have_steps = has_bills or len(find_shared_keys(attempts)) > 0
         self.steps = find_steps(attempts, readings) if may_have_steps else None
-        """For each reading; None if every request has one attempt."""
+        """For each reading; None if every request has one attempt and no bill."""
 
         # Entries need the outcomes of requests only for faults, and to divide traces.
         needs_outcomes = may_have_steps or readings["faults"].any()
@@ -60,6 +62,13 @@ class CallRoles:
         self.is_last = by_call(requests.attempts > 0)
         self.is_answered = self.is_attempt & ~CallMark.UNANSWERED.is_in(calls["marks"])
         self.is_retried = self.is_attempt & ~self.is_answered & ~self.is_last
+        self.retries = self.is_retried.astype(np.int64)
+        """Also has the retries that a call's outcome lists, if the readings count them."""
+        if "retries" in readings.table.column_names:
+            listing = readings.without(~(readings["retries"] > 0))
+            attempt = as_outcomes(listing).find_attempts(attempts)
+            rows = np.flatnonzero(self.is_attempt)[attempt[attempt >= 0]]
+            np.add.at(self.retries, rows, listing["retries"][attempt >= 0].astype(np.int64))
         self.is_guessed = by_call(requests.is_guessed)
         self.fallback = by_call(requests.fallback)
         self.failed = by_call(requests.failed)
@@ -91,7 +100,8 @@ def describe_calls(
         "scopes": entering.scopes,
         "evaluations": ranges.count(~roles.is_attempt),
         "attempts": ranges.count(roles.is_attempt),
-        "retries": ranges.count(roles.is_retried),
+        "retried_attempts": ranges.count(roles.is_retried),
+        "retries": ranges.sum(roles.retries),
         "cache_hits": ranges.count(roles.is_answered & CallMark.CACHE_HIT.is_in(calls["marks"])),
         "all_answers": _count_all_answers(entering, roles),
         "return_days": _count_return_days(entering, grows_until),

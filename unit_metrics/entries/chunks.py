@@ -3,7 +3,7 @@
 Units are independent, so each chunk is reduced on its own. Small chunks also stay in the processor's cache.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import cached_property
 from itertools import pairwise
@@ -16,17 +16,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import Duration
-from sinks.formats.arrays import Booleans
+from sinks.formats.arrays import Booleans, filter_array
 from sinks.formats.parquet import BUFFER_BYTES
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.kernel.arrays import is_set
-from unit_metrics.kernel.duplicates import find_duplicates
+from unit_metrics.kernel.duplicates import Copies
+from unit_metrics.kernel.event_rows import ANY_VARIATION
 
 CALLS_PER_CHUNK: Final = 150_000
 """Larger chunks do not fit into the CPU cache, and smaller chunks are no faster."""
-
-CALL_ORDER: Final = ("time", "bytes", "variation")
-"""The columns that decide which copy of an exposure counts. The lake formats 1 and 2 had no `bytes`."""
 
 _TEXT_BITS: Final = 8 * 32
 
@@ -99,23 +97,23 @@ def as_dropped(rows: pa.RecordBatch) -> pa.RecordBatch:
     return rows.set_column(rows.column_names.index("is_dropped"), "is_dropped", pa.array(np.ones(len(rows), bool)))
 
 
-def mark_duplicates(rows: pa.Table, order: Sequence[str], within: Duration) -> Booleans:
-    """Return which rows are duplicates. Among rows with the same `copy`, the first row by the `order` columns is kept.
+def as_copies(rows: pa.Table) -> Copies:
+    """Return the columns of calls or readings that say which copy counts."""
+    event = rows["copy"].to_numpy()
+    time = rows["time"].to_numpy()
+    if "named" not in rows.column_names:
+        return Copies.without_versions(event, time, rows["bytes"].to_numpy())
 
-    Rows with `is_dropped` are duplicates already, and have no effect on the other rows.
-    """
+    version, checksum, position = (rows[name].to_numpy() for name in ("version", "checksum", "position"))
+    return Copies(event, version, time, checksum, position, has_flag=rows["named"].to_numpy() != ANY_VARIATION)
+
+
+def mark_duplicates(rows: pa.Table, within: Duration) -> Booleans:
+    """Return which calls or readings are duplicates. Rows with `is_dropped` are, and have no effect on other rows."""
     is_duplicate = is_set(rows["is_dropped"]).copy()
     is_undecided = ~is_duplicate
-    undecided = rows.select([*{"copy", "time", *order}])
-    if is_duplicate.any():
-        undecided = undecided.filter(pa.array(is_undecided))
-
-    is_duplicate[is_undecided] = find_duplicates(
-        undecided["copy"].to_numpy(),
-        undecided["time"].to_numpy(),
-        lambda suspects: [undecided[name].take(suspects).to_numpy() for name in order],
-        within,
-    )
+    undecided = Copies._make(filter_array(column, is_undecided) for column in as_copies(rows))
+    is_duplicate[is_undecided] = undecided.find_duplicates(within)
     return is_duplicate
 
 

@@ -36,7 +36,7 @@ class EntryQuery:
     unreadable_metrics: Collection[str] = ()
     """The metrics whose table is known to be unreadable. A task fails if it cannot read any other table."""
     with_ids: bool = False
-    """Whether entries have the ID of their unit, and the individual values of all per-call metrics."""
+    """Whether entries have the ID of their unit, all their `retries`, and the single values of all per-call metrics."""
     with_profiles: bool = False
     """Whether entries have all `attributes` and `segments` of their exposure, as `profiles` encodes them."""
     only: str | None = None

@@ -223,6 +223,7 @@ class EntryPlan:
             events_since=history.traffic.events_since,
             is_recount=self.query.is_recount,
             findings=FindingBits(()) if self.query.unit else FindingBits.of(history),
+            with_retries=self.query.with_ids,
         )
 
     @cached_property

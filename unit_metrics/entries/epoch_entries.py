@@ -17,7 +17,7 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Integers
 from unit_metrics.entries.call_counts import as_attempts, find_steps
-from unit_metrics.entries.chunks import CALL_ORDER, CALLS_PER_CHUNK, as_dropped, estimate_bytes, mark_duplicates
+from unit_metrics.entries.chunks import CALLS_PER_CHUNK, as_dropped, estimate_bytes, mark_duplicates
 from unit_metrics.entries.epoch_rows import CALL_MARKS, EXPOSURE_COLUMNS, EpochConverter
 from unit_metrics.entries.measuring import UNNAMED, combine_steps, measure_means
 from unit_metrics.entries.passes import ChunkPasses
@@ -92,7 +92,7 @@ class EpochTask:
 
     def _compute_entries(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
         is_fact = all_calls["is_fact"]
-        is_duplicate = mark_duplicates(all_calls.append_column("is_dropped", is_fact), CALL_ORDER, self.longest_window)
+        is_duplicate = mark_duplicates(all_calls.append_column("is_dropped", is_fact), self.longest_window)
         counted = self._count_once(all_readings, self.readings)
         calls, readings = sort_by_unit(all_calls, counted)
         calls = calls.without(is_duplicate[calls.rows] & ~calls["is_fact"])

@@ -50,7 +50,7 @@ def combine_steps(readings: UnitEvents, steps: Steps, source: MetricGroup) -> Un
     """
     table = readings.table
     for column in source.columns:
-        if column.metric.step_rule:
+        if column.metric.needs_requests:
             by_request = np.full(len(table), np.nan)
             by_request[readings.rows] = steps.combine(column.metric, readings[column.name])
             table = table.append_column(column.name + _BY_REQUEST, pa.array(by_request))

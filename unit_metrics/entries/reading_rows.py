@@ -7,21 +7,23 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from contracts.durations import Duration, Instant
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.wire.markers import VERSION_MARKER
-from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
+from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
 from unit_metrics.entries.findings import FindingBits
 from unit_metrics.entries.measuring import UNNAMED
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.entries.updates import find_redated
-from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set
+from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
 from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects
-from unit_metrics.kernel.duplicates import OFFSET_BITS, rank_versions
+from unit_metrics.kernel.duplicates import rank_versions, read_positions
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
 from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.batches import filter_batch
@@ -31,8 +33,8 @@ from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
 
-UNMATCHED: Final = NEVER
-"""The `arrival` of a correction whose original is uncertain."""
+UNMATCHED: Final = -1
+"""The `version` of a correction whose original is uncertain."""
 
 _EVENT_COLUMNS: Final = (
     "unit_id",
@@ -46,11 +48,8 @@ _EVENT_COLUMNS: Final = (
     *NAME_COLUMNS,
 )
 _CONDITION_COLUMNS: Final = ("attributes", *GUARDRAIL_CONDITION_FIELDS)
-_RECOUNT_COLUMNS: Final = {
-    "event_id": pa.string(),
-    "name": pa.int64(),  # a hash of the event's name; 0 without a flag, since `copy` includes the name then
-    "position": pa.int64(),  # the order of publication
-}
+_RETRIED_CALL: Final = r'"ending":"(failed|empty)"[^}]*},'
+"""Matches each call in `listed_calls` that got no answer, and that another call follows."""
 
 
 class CorrectedReadings(NamedTuple):
@@ -75,6 +74,8 @@ class ReadingConverter:
     """Earlier events were deleted because of their age; their facts stand in for them."""
     is_recount: bool
     findings: FindingBits = FindingBits(())  # noqa: RUF009 - immutable
+    with_retries: bool = False
+    """Whether to count the retries in lists of calls. An agent's lists are larger than all other columns."""
 
     @cached_property
     def schema(self) -> pa.Schema:
@@ -85,17 +86,18 @@ class ReadingConverter:
                 "unit": pa.uint64(),
                 "time": pa.int64(),
                 "copy": pa.uint64(),
-                "arrival": pa.int64(),  # lowest for the copy that counts; negative for a version
+                "position": pa.int64(),  # as in `Copies`
                 "subject": pa.int64(),  # this and the next column are as in `Versions`
                 "version": pa.int64(),
                 "checksum": pa.int32(),
                 "bytes": pa.int32(),  # equal for records with the same bytes
                 "is_dropped": pa.bool_(),  # a duplicate that the join has found, or an unmatched correction
-                **(_RECOUNT_COLUMNS if self.is_recount else {}),
+                **({"event_id": pa.string()} if self.is_recount else {}),
                 "named": pa.int16(),
                 "is_outcome": pa.bool_(),
                 "is_unpriced": pa.bool_(),
                 **({"findings": pa.int64()} if self.findings.guardrails else {}),
+                **({"retries": pa.int32()} if self.with_retries else {}),
                 **OUTCOME_COLUMNS,
                 **{column.name: pa.float64() for column in metrics},
                 **{f"{column.name}_unreadable": pa.bool_() for column in metrics if column.unreadable_mark},
@@ -112,6 +114,8 @@ class ReadingConverter:
             columns += GUARDRAIL_CONDITION_FIELDS
         if self.is_recount:
             columns += ("generation", "offset")
+        if self.with_retries:
+            columns += ("listed_calls",)
         kinds = () if events.unit else OUTCOME_KINDS
         return RecordSelection(self.contract.flag_key, kinds, columns, self.events_since)
 
@@ -122,18 +126,16 @@ class ReadingConverter:
             return
         variables = {"flag_key": self.contract.flag_key, "events_since": self.events_since, "slice": units}
         with_findings = bool(self.findings.guardrails)
+        variables["bill_names"] = sorted({self.contract.call_event, DEFAULT_CALL_EVENT})
         query = render("entries/readings.sql", sources=self.sources, with_findings=with_findings, **variables)
         for rows in records.query(query):
             columns = dict(zip(rows.column_names, rows.columns, strict=True))
             if with_findings:
                 columns["findings"] = self.findings.of_findings(rows)
-            columns |= {name: pa.repeat(0, len(rows)).cast(kind) for name, kind in OUTCOME_COLUMNS.items()}
-            columns |= {"name": pa.repeat(0, len(rows)), "position": rows["arrival"]}
-            version = rank_versions(rows["version"].to_numpy(zero_copy_only=False))
-            arrival = rows["arrival"].to_numpy()
+            columns |= self._read_bills(rows)
             columns |= {
-                "version": version,
-                "arrival": np.where(version > 0, -arrival, arrival),  # the last copy of a version counts
+                "version": rank_versions(rows["version"].to_numpy(zero_copy_only=False)),
+                "position": read_positions(rows),
                 "is_correctable": is_set(rows["event"].is_valid()) & ~is_set(rows["has_own_time"]),
             }
             yield self._convert(columns, units)
@@ -143,10 +145,9 @@ class ReadingConverter:
         if not units.is_whole_part:  # converting the events of all other units would take most of the time
             rows = filter_batch(rows, units.contains(hash_ids(rows["unit_id"])))
         events = NamedEvents(rows)
-        version = rank_versions(events.numbers(VERSION_MARKER))
         columns = {name: rows[name] for name in ("unit_id", "event_time", "copy", "event", "event_id")} | {
-            "version": version,
-            "arrival": np.where(version > 0, -version, to_microseconds(rows["event_time"])),
+            "version": rank_versions(events.numbers(VERSION_MARKER)),
+            "position": read_positions(rows) if self.is_recount else np.zeros(len(rows), np.int64),
             "is_correctable": events.is_outcome & ~has_own_time(events.numbers),
             "checksum": _checksums(rows),
             "bytes": rows["checksum"].fill_null(0),
@@ -157,8 +158,8 @@ class ReadingConverter:
         }
         if self.findings.guardrails:
             columns["findings"] = self.findings.of_events(events)
-        if self.is_recount:
-            columns |= _describe_copies(rows)
+        if self.with_retries:
+            columns["retries"] = pc.count_substring_regex(rows["listed_calls"].cast(pa.string()), _RETRIED_CALL)
         for column in self.sources[0].columns:
             columns[column.name] = events.readings(column.metric)
             if column.unreadable_mark:
@@ -174,6 +175,12 @@ class ReadingConverter:
         corrected = Versions(**columns, has_flag=readings["named"].to_numpy() != UNNAMED).correct(within)
         redated = find_redated(readings, corrected, self.offline)
         return CorrectedReadings(*map(self._without_offline, (_apply_corrections(readings, corrected), redated)))
+
+    def _read_bills(self, rows: pa.RecordBatch) -> dict[str, Any]:
+        """Return the `OUTCOME_COLUMNS` of rows from `readings.sql`, in which only bills name a request."""
+        kind = pc.if_else(rows["user_request_id"].is_valid(), "outcome", None)
+        events = NamedEvents(rows.append_column("kind", kind).append_column("variation", rows["named"]))
+        return read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event), hash_ids)
 
     def _without_offline(self, readings: pa.Table) -> pa.Table:
         is_offline = is_during(self.offline, readings["time"].to_numpy())
@@ -209,20 +216,11 @@ def _apply_corrections(readings: pa.Table, corrected: Corrected) -> pa.Table:
     changed = {
         "copy": corrected.copy.view(np.uint64),
         "time": corrected.time,
-        "arrival": np.where(corrected.is_unmatched, UNMATCHED, readings["arrival"]),
+        "version": np.where(corrected.is_unmatched, UNMATCHED, readings["version"]),
         "is_dropped": is_set(readings["is_dropped"]) | corrected.is_unmatched,
     }
     rows = pa.table({name: changed.get(name, readings[name]) for name in readings.column_names})
     return rows.filter(pa.array(~corrected.is_replaced))
-
-
-def _describe_copies(events: pa.RecordBatch) -> dict[str, Integers]:
-    """Return the columns `name` and `position` of a recount. The position is as in `UNIT_EVENT_ORDER`."""
-    generation = events["generation"].fill_null(1).to_numpy().astype(np.int64)
-    return {
-        "name": hash_rows(hash_ids(events["event"]), hash_ids(events["guardrail"])),
-        "position": (generation << OFFSET_BITS) + events["offset"].to_numpy(),
-    }
 
 
 def _checksums(events: pa.RecordBatch) -> pa.Array:

@@ -22,7 +22,7 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.entries.call_counts import as_attempts, as_outcomes
-from unit_metrics.entries.chunks import CALL_ORDER, mark_duplicates
+from unit_metrics.entries.chunks import as_copies, mark_duplicates
 from unit_metrics.entries.reading_rows import UNMATCHED
 from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import OutcomePreference
@@ -53,16 +53,16 @@ class CheckedEvents:
 
     @classmethod
     def of_calls(cls, calls: pa.Table, within: Duration) -> Self:
-        return cls._of(calls, mark_duplicates(calls, CALL_ORDER, within), _CALL_CONTENT)
+        return cls._of(calls, mark_duplicates(calls, within), _CALL_CONTENT)
 
     @classmethod
     def of_readings(cls, readings: pa.Table, within: Duration) -> Self:
         values = [field.name for field in readings.schema if field.type == pa.float64()]
-        is_duplicate = mark_duplicates(readings, ["arrival", "checksum"], within)
+        is_duplicate = mark_duplicates(readings, within)
         checked = cls._of(readings, is_duplicate, [*_READING_CONTENT, *values])
         if checked.is_different.any():
             checked.is_different[_find_replaced(readings)] = False
-        checked.is_different[readings["arrival"].to_numpy() == UNMATCHED] = True
+        checked.is_different[readings["version"].to_numpy() == UNMATCHED] = True
         return checked
 
     @classmethod
@@ -107,8 +107,8 @@ class CheckedEvents:
             return _as_integers(self.rows[name].take(copies))
 
         # An event's copies follow the copy that counts.
-        keys = hash_rows(read("copy"), read("name"))
-        order = np.lexsort([self.is_duplicate[copies], read("arrival"), keys])
+        keys = read("copy")
+        order = np.lexsort([self.is_duplicate[copies], read("time"), -read("version"), keys])
         copies = copies[order]
         starts_event = is_run_start(keys[order]) | ~self.is_duplicate[copies]
         event = np.cumsum(starts_event) - 1
@@ -210,7 +210,7 @@ def count_doubted_ids(
 
     calls = requests.calls
     exposure_counts, exposure_ids = count(calls, calls["is_restored"], "event_id")
-    is_unmatched = readings["arrival"] == UNMATCHED
+    is_unmatched = readings["version"] == UNMATCHED
     outcome_counts, outcome_ids = count(readings, readings["is_restored"] & ~is_unmatched, "event_id")
     has_request_id = calls["request_key"] & IS_REQUEST_ID > 0
     doubts = {
@@ -243,12 +243,14 @@ def _find_copies(rows: pa.Table, is_marked: Booleans) -> Integers:
 
 def _find_replaced(readings: pa.Table) -> Integers:
     """Return the readings whose event has a higher version. They differ from that version on purpose."""
-    arrival = readings["arrival"].to_numpy()
-    rows = _find_copies(readings, arrival < 0)
-    _, event = np.unique(readings["copy"].to_numpy()[rows], return_inverse=True)
-    is_replaced: Booleans = arrival[rows] > min_by_group(arrival[rows], event, len(rows))[event]
-    is_replaced &= arrival[rows] != UNMATCHED
-    return rows[is_replaced]
+    copies = as_copies(readings)
+    rows = copies.sort(_find_copies(readings, copies.version > 0))
+    is_first = is_run_start(copies.event[rows])
+    counted = rows[is_first][np.cumsum(is_first) - 1]
+
+    version = copies.version[rows]
+    is_replaced = np.where(copies.has_flag[rows], version < copies.version[counted], ~is_first)
+    return np.compress(is_replaced & (version != UNMATCHED), rows)
 
 
 def _fill_unknown(readings: pa.Table, counted: pa.Table) -> pa.Table:

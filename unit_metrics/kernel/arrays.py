@@ -19,8 +19,8 @@ NEVER: Final = 2**62
 _MIXER: Final = np.uint64(0x9E3779B97F4A7C15)  # the multiplier of Fibonacci hashing
 
 
-def hash_rows(*columns: Integers | Floats | npt.NDArray[np.uint64]) -> Integers:
-    """Return a hash of each row."""
+def hash_rows(*columns: npt.NDArray[np.integer] | Floats) -> Integers:
+    """Return a hash of each row. All columns must have 64 bits."""
     mixed = np.zeros(len(columns[0]), np.uint64)
     for column in columns:
         mixed ^= column.view(np.uint64)
@@ -107,3 +107,11 @@ def max_by_group(values: Floats, groups: Integers, count: int) -> Floats:
     maxima = np.full(count, np.nan)
     np.fmax.at(maxima, groups, values)
     return maxima
+
+
+def sum_by_group(values: Floats, groups: Integers, count: int) -> Floats:
+    """Return the sum of each of `count` groups, without its NaNs; NaN for a group without values."""
+    is_known = ~np.isnan(values)
+    known_groups = groups[is_known]
+    sums = np.bincount(known_groups, values[is_known], count)
+    return np.where(np.bincount(known_groups, minlength=count) > 0, sums, np.nan)

@@ -13,10 +13,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import Instant
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract, Route
-from contracts.wire.columns import EVENT
+from contracts.wire.columns import EVENT, plain_schema
 from contracts.wire.markers import VERSION_MARKER
-from contracts.wire.route_settings import STEP_MODELS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import NEVER, hash_rows, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import (
@@ -32,23 +32,22 @@ from unit_metrics.kernel.calls import (
     CallMark,
     Codes,
     classify_model,
+    encode_models,
     find_evaluations,
     mark_other_models,
     read_checksums,
-    read_reported_marks,
+    read_marks,
     read_request_keys,
     routes_with_model,
 )
 from unit_metrics.kernel.corrections import Versions, has_own_time, hash_subjects
-from unit_metrics.kernel.duplicates import find_duplicates, rank_versions
+from unit_metrics.kernel.duplicates import COPY_COLUMNS, Copies, hash_copies, rank_versions
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows
 from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.requests import Requests
 
-CALL_COLUMNS: Final = ATTEMPT_COLUMNS.union(
-    ["kind", "event", "unit_id", "variation", "event_time", "values", "contract_version"]
-)
+CALL_COLUMNS: Final = ATTEMPT_COLUMNS | COPY_COLUMNS | {"unit_id", "variation", "values", "contract_version"}
 
 
 @dataclass
@@ -58,9 +57,10 @@ class CallEvents(Attempts, CallOutcomes):
     is_exposure: Booleans
     name: Codes
     """A hash of `event`."""
+    copy: Integers
     version: Integers
     subject: Integers
-    """These two columns are as in `Versions`."""
+    """These three columns are as in `Versions`."""
     model: npt.NDArray[np.object_]
     """The model that an exposure names, or None. Rows share their texts."""
 
@@ -70,12 +70,10 @@ class CallEvents(Attempts, CallOutcomes):
         rows = read_event_rows(contract, events)
         named = NamedEvents(events)
         columns = read_outcome_columns(named, outcome_preferences(contract, call_event or contract.call_event))
+        has_flag = is_set(events["variation"].is_valid())
+        columns["preference"] *= (rows.variation != ANY_VARIATION) | ~has_flag
         is_exposure = named.kinds.where("exposure".__eq__)
         columns["request_key"] = np.where(is_exposure, read_request_keys(events), columns["request_key"])
-        checksum = read_checksums(events)
-        if events["event_id"].null_count:  # copies of such an event have the same time and content
-            content = hash_rows(rows.time, checksum.astype(np.int64), is_exposure.astype(np.int64))
-            columns["call_id"] = np.where(columns["call_id"] == 0, content, columns["call_id"])
 
         names = named.names.map_to_integers(lambda name: crc32((name or "").encode()), np.uint32)
         is_correctable = named.is_outcome & ~has_own_time(named.numbers)
@@ -85,11 +83,12 @@ class CallEvents(Attempts, CallOutcomes):
             **columns,
             arrival=_arrival_times(events, rows.time),
             marks=_read_marks(contract, events),
-            checksum=checksum,
+            checksum=read_checksums(events),
+            copy=hash_rows(rows.unit, hash_copies(events) + has_flag),
             is_exposure=is_exposure,
             model=np.array(models.values, object)[models.codes],
             name=names,
-            subject=hash_subjects(events["event_id"], rows.unit << 32 | names) * is_correctable,
+            subject=hash_subjects(events["event_id"], (rows.unit << 32 | names) + has_flag) * is_correctable,
             version=rank_versions(named.numbers(VERSION_MARKER)),
         )
 
@@ -99,8 +98,13 @@ class CallEvents(Attempts, CallOutcomes):
 
     @property
     def is_needed(self) -> Booleans:
-        """Which rows are exposures or call outcomes, of a variation in the flag file."""
-        return (self.is_exposure | (self.preference > 0)) & np.not_equal(self.variation, ANY_VARIATION)
+        """Which rows are exposures or call outcomes of a variation in the flag file, or may be bills."""
+        return np.where(self.is_exposure, np.not_equal(self.variation, ANY_VARIATION), self.preference > 0)
+
+    def without_foreign_bills(self) -> Self:
+        """Leave out the bills of requests that are not among these events."""
+        is_own = is_set(pc.is_in(self.request_key, pa.array(self.request_key[self.is_exposure])))
+        return self.at(~self.is_bill | is_own)
 
     def attempts(self, since: Instant = 0) -> tuple[Integers, Attempts]:
         """Return the attempts from a time on, and their rows. Earlier exposures still show what a variation runs."""
@@ -140,9 +144,9 @@ class CallEvents(Attempts, CallOutcomes):
         return replace(requests, last_attempt=attempt_rows[requests.last_attempt]).at(requests.start >= since)
 
     def _with_corrections(self) -> Self:
-        versions = Versions(self.subject, self.version, self.call_id, self.time, has_flag=np.ones(len(self), bool))
+        versions = Versions(self.subject, self.version, self.copy, self.time, has_flag=~self.is_bill)
         corrected = versions.correct(NEVER)
-        return replace(self, call_id=corrected.copy, time=corrected.time).at(corrected.counts)
+        return replace(self, copy=corrected.copy, time=corrected.time).at(corrected.counts)
 
     def _find_outcomes(self, since: Instant) -> Integers:
         """Return one row for each outcome of the calls from a time on."""
@@ -160,10 +164,19 @@ class CallEvents(Attempts, CallOutcomes):
         return int(self.time[earlier[is_continued]].min(initial=since))
 
     def _without_duplicates(self, rows: Integers) -> Integers:
-        """Return one row for each event among rows of one kind: its highest version, or else its earliest copy."""
-        copy = hash_rows(self.unit[rows] << 32 | self.name[rows], self.call_id[rows])
-        time = self.time[rows]
-        return rows[~find_duplicates(copy, time, lambda tied: [-self.version[rows[tied]], time[tied]], NEVER)]
+        copies = Copies(self.copy, self.version, self.time, self.checksum, self.arrival, has_flag=~self.is_bill)
+        return rows[~copies.at(rows).find_duplicates()]
+
+
+def select_bills(unit_events: pa.Table, call_event: str) -> pa.Table:
+    """Return the rows of `unit_events` that may be bills, with nulls in the columns of events with a flag."""
+    bills = unit_events.filter(
+        DictionaryColumn.encode(unit_events["event"]).where({call_event, DEFAULT_CALL_EVENT}.__contains__)
+    )
+    for field in plain_schema(EVENT):
+        if field.name not in {*bills.column_names, "unit_id"}:
+            bills = bills.append_column(field.name, pa.nulls(len(bills), field.type))
+    return bills
 
 
 def _arrival_times(events: pa.Table, time: Integers) -> Integers:
@@ -174,22 +187,11 @@ def _arrival_times(events: pa.Table, time: Integers) -> Integers:
     return time + np.where(delay <= MAX_DURATION, np.maximum(delay, 0), 0)
 
 
-def _only_with_step_models(settings: str | None) -> str | None:
-    """Drop the settings that name no models, so that few distinct routes are left to classify."""
-    return settings if settings and STEP_MODELS in settings else None
-
-
 def _read_marks(contract: Contract, events: pa.Table) -> Codes:
-    def classify(variation: str, model: str | None, version: str | None, settings: str | None) -> int:
+    def classify(variation: str, version: str | None, model: str | None, settings: str | None) -> int:
         # Under another version of the flag file, another variation's model may have been the planned model.
         declared = routes_with_model(contract) if version == contract.version else []
         return classify_model(model, settings, [contract.variations.get(variation, Route())], declared)
 
-    names = ("variation", "model_route", "contract_version", "settings")
-    variation, *others, settings = (DictionaryColumn.encode(events[name]) for name in names)
-    with_models = settings.map_to_values(_only_with_step_models)
-    models = variation.zip_with(*others, with_models).map_to_integers(classify, np.uint8)
-
-    reported = read_reported_marks(events)
-    # A call with an incident does not show its variation's model.
-    return np.where(CallMark.INCIDENT.is_in(reported), reported, reported | models)
+    variation, version = (DictionaryColumn.encode(events[name]) for name in ("variation", "contract_version"))
+    return read_marks(events, variation.zip_with(version, *encode_models(events)).map_to_integers(classify, np.uint8))

@@ -5,10 +5,10 @@ the most preferred outcomes that have it at all. For example, `latencyMs` of `ta
 `ai_model_call` has that field.
 """
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from enum import IntEnum
-from typing import Any, Final
+from typing import Any, ClassVar, Final, Self
 
 import numpy as np
 import pyarrow as pa
@@ -17,11 +17,22 @@ import pyarrow.compute as pc
 from contracts.durations import HOUR
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from contracts.metrics.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
+from contracts.metrics.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_FIELD, TOKEN_FIELDS
 from contracts.wire.spellings import call_field
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, number_lookup
-from unit_metrics.kernel.arrays import NEVER, Floats, find_hashes, hash_rows, hash_texts, is_set, unit_time_keys
+from unit_metrics.kernel.arrays import (
+    NEVER,
+    Floats,
+    find_hashes,
+    hash_rows,
+    hash_texts,
+    is_set,
+    sum_by_group,
+    unit_time_keys,
+)
+from unit_metrics.kernel.bills import NO_CALL, find_billed_calls, pack_tokens, without_repeats
 from unit_metrics.kernel.calls import NO_KEY, PART_BITS, Attempts, Codes, named_requests
+from unit_metrics.kernel.duplicates import HashTexts
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT, EventRows
 
@@ -37,9 +48,6 @@ TIMED_COLUMNS: Final = frozenset({"event", "event_id", "user_request_id", "value
 """The columns of outcomes that `TimedOutcomes` are made from, besides their time, unit and variation."""
 
 _CLIENT_SUFFIX: Final = ".call"
-
-HashTexts = Callable[[pa.Array], Codes]
-"""Returns 64 bits for each text, and 0 for null. Attempts and their outcomes need the same function."""
 
 
 class OutcomePreference(IntEnum):
@@ -64,16 +72,32 @@ class TimedOutcomes(EventRows):
     request_key: Integers
     """The request that the outcome names, or `NO_KEY`."""
     latency: Floats
-    """In milliseconds; NaN if unknown."""
+    """In milliseconds; NaN if unknown, as for the next two columns."""
+    cost: Floats
+    tokens: Floats
+    """From `pack_tokens`."""
 
     @staticmethod
     def of_outcomes(rows: EventRows, outcomes: pa.Table) -> "TimedOutcomes":
         """Return a row for each outcome with the `TIMED_COLUMNS`, given its time, unit and variation."""
         names = DictionaryColumn.encode(outcomes["event"])
         call_id, is_from_client = hash_call_ids(outcomes["event_id"], names, np.ones(len(rows), bool))
-        latency = number_lookup(outcomes["values"], LATENCY_FIELD).fill_null(np.nan).to_numpy()
         request_key = named_requests(hash_texts(outcomes["user_request_id"]))
-        return TimedOutcomes(rows.time, rows.unit, rows.variation, call_id, is_from_client, request_key, latency)
+        latency, cost, *tokens = (
+            number_lookup(outcomes["values"], field).fill_null(np.nan).to_numpy()
+            for field in (LATENCY_FIELD, COST_FIELD, *TOKEN_FIELDS)
+        )
+        columns = call_id, is_from_client, request_key, latency, cost, pack_tokens(*tokens)
+        return TimedOutcomes(rows.time, rows.unit, rows.variation, *columns)
+
+    @property
+    def is_bill(self) -> Booleans:
+        return np.equal(self.variation, ANY_VARIATION)
+
+    def find_calls(self, attempts: Attempts, attempt: Integers) -> Integers:
+        """Return `find_billed_calls`, given the row of each outcome's attempt."""
+        request = hash_rows(attempts.unit[attempt], attempts.request_key[attempt])
+        return find_billed_calls(request, self.is_bill, self.tokens, self.cost)
 
     def find_attempts(self, attempts: Attempts) -> Integers:
         """Return the row of each outcome's attempt among those of one flag; -1 if it has none.
@@ -89,16 +113,15 @@ class TimedOutcomes(EventRows):
 
         own_keys, attempt_keys = (hash_rows(_owners(events), events.call_id) for events in (self, attempts))
         rows = np.where(self.call_id != 0, find_hashes(own_keys, attempt_keys), -1)
-        is_left = (rows < 0) & ~self.is_from_client
+        is_left = (rows < 0) & (~self.is_from_client | self.is_bill)
         if not is_left.any():
             return rows
 
         names_request = self.request_key != NO_KEY
-        has_variation = np.not_equal(self.variation, ANY_VARIATION)
         if (is_sought := is_left & names_request).any():
             rows[is_sought] = self.at(is_sought).find_in_requests(attempts)
 
-        is_left &= (rows < 0) & has_variation
+        is_left &= (rows < 0) & ~self.is_bill
         for is_sought, is_eligible in (
             (is_left & ~names_request, np.ones(len(attempts), bool)),
             (is_left & names_request, ~attempts.has_request_id),
@@ -112,9 +135,8 @@ class TimedOutcomes(EventRows):
     def find_in_requests(self, attempts: Attempts) -> Integers:
         """Return for each outcome the nearest attempt of the request that it names, or -1. Units may be hashes."""
         rows = np.full(len(self), -1)
-        has_variation = np.not_equal(self.variation, ANY_VARIATION)
         for needs_variation in (True, False):
-            if (is_sought := has_variation == needs_variation).any():
+            if (is_sought := self.is_bill != needs_variation).any():
                 outcomes = self.at(is_sought)
                 named, own = (_hash_requests(each, with_variation=needs_variation) for each in (outcomes, attempts))
                 # A request's first row stands for it. No outcome finds the number after the last row.
@@ -129,16 +151,48 @@ class CallOutcomes(TimedOutcomes):
 
     preference: Codes
     faults: Codes
-    cost: Floats
-    """NaN if unknown."""
     is_cached: Booleans
     """Whether the outcome says that no model was called."""
     is_hedged: Booleans
     """Whether the outcome says that its attempt raced against others for the same answer."""
 
+    USAGE_COLUMNS: ClassVar[tuple[str, ...]] = ("cost", "tokens")
+    """The columns that add up."""
+
+    @property
+    def has_usage(self) -> Booleans:
+        return np.asarray(np.logical_or.reduce([~np.isnan(getattr(self, name)) for name in self.USAGE_COLUMNS]))
+
+    @property
+    def shows_call(self) -> Booleans:
+        """Which outcomes show that a model was called, and so must have a price."""
+        return ~np.isnan(self.tokens)
+
+    def settle_bills(self, attempts: Attempts, attempt: Integers) -> Self:
+        """Return these outcomes with each call's usage only once, given the row of each outcome's attempt.
+
+        A bill that repeats a call only completes that call's outcome. No bill replaces an attempt's latency or faults.
+        """
+        if not self.is_bill.any():
+            return self
+
+        call = self.find_calls(attempts, attempt)
+        repeats = np.flatnonzero(self.is_bill & (call != NO_CALL))
+        settled = {}
+        for name in self.USAGE_COLUMNS:
+            values = getattr(self, name)
+            billed = sum_by_group(values[repeats], call[repeats], len(self))
+            settled[name] = np.where(np.isnan(values), billed, values)
+            settled[name][repeats] = np.nan
+
+        faults = without_repeats(np.where(self.faults > 0, self.faults, np.nan), self.is_bill, attempt)
+        latency = without_repeats(self.latency, self.is_bill, attempt)
+        return replace(self, **settled, latency=latency, faults=np.nan_to_num(faults).astype(np.int8))
+
     def is_preferred(self, has_field: Booleans) -> Booleans:
-        """Return which outcomes are the source of a field, given which outcomes have that field."""
-        return np.asarray(self.preference == (self.preference * has_field).max(initial=0))
+        """Return which outcomes are the source of a field, given which outcomes have that field. All bills are."""
+        highest = (self.preference * (has_field & ~self.is_bill)).max(initial=0)
+        return np.asarray((self.preference == highest) | self.is_bill)
 
     def preferred_values(self, values: Floats) -> Floats:
         """Return a column, with NaN where it does not come from its field's source."""
@@ -177,6 +231,9 @@ def read_outcome_columns(
     describes_call = (preference == OutcomePreference.CALL_EVENT) | (faults > 0) | ~np.isnan(latency) | ~np.isnan(cost)
     call_id, is_from_client = hash_call_ids(events.rows["event_id"], events.names, events.is_outcome, hash_ids)
     is_call_outcome = events.is_outcome & describes_call
+    if events.rows["variation"].null_count:
+        billed = {DEFAULT_CALL_EVENT, *(name for name, rank in preferences.items() if rank == max(OutcomePreference))}
+        is_call_outcome &= is_set(events.rows["variation"].is_valid()) | events.names.where(billed.__contains__)
     request_ids = hash_ids(events.rows["user_request_id"]).astype(np.int64)
     return {
         "call_id": call_id,
@@ -186,6 +243,7 @@ def read_outcome_columns(
         "faults": faults,
         "latency": latency.copy(),  # a view would keep all fields in memory
         "cost": cost.copy(),
+        "tokens": pack_tokens(*map(events.numbers, TOKEN_FIELDS)),
         "is_cached": events.numbers("modelCalls") == 0,
         "is_hedged": events.numbers("hedged") > 0,
     }

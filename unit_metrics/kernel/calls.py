@@ -10,8 +10,8 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import ROUTE_COLUMNS, Contract, Route
-from contracts.wire.route_settings import step_models
-from sinks.formats.arrays import Booleans, Integers, equals_neighbour
+from contracts.wire.route_settings import STEP_MODELS, step_models
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, equals_neighbour
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set, order_by_unit
 from unit_metrics.kernel.event_rows import EventRows
 
@@ -151,6 +151,18 @@ def read_reported_marks(events: pa.Table) -> Codes:
     for column in ROUTE_COLUMNS:
         marks[is_set(events[column].is_valid())] |= CallMark.NAMES_ROUTE.value
     return marks
+
+
+def read_marks(events: pa.Table, model_marks: Codes) -> Codes:
+    """Add the results of `classify_model` to the reported marks. A call with an incident does not show its model."""
+    reported = read_reported_marks(events)
+    return np.where(CallMark.INCIDENT.is_in(reported), reported, reported | model_marks)
+
+
+def encode_models(events: pa.Table) -> tuple[DictionaryColumn, DictionaryColumn]:
+    """Return the model and settings for `classify_model`. Settings without models are None, to leave few routes."""
+    model, settings = (DictionaryColumn.encode(events[name]) for name in ("model_route", "settings"))
+    return model, settings.map_to_values(lambda text: text if text and STEP_MODELS in text else None)
 
 
 def read_checksums(events: pa.Table | pa.RecordBatch) -> Codes:

@@ -20,8 +20,7 @@ from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
 from sinks.formats.arrays import Booleans, Integers, as_array, is_run_start
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set, min_by_group, unit_time_keys
-from unit_metrics.kernel.call_outcomes import HashTexts
-from unit_metrics.kernel.duplicates import rank_versions
+from unit_metrics.kernel.duplicates import HashTexts, rank_versions
 
 _HAS_ID: Final = 1
 """The last bit of a subject."""

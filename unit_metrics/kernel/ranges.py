@@ -113,6 +113,11 @@ class EventRanges:
         """Return the number of marked events in each range."""
         return self.among(is_marked).sizes
 
+    def sum(self, counts: Integers) -> Counts:
+        """Return the sum of a number of each event in each range."""
+        before = np.append(0, np.cumsum(counts))
+        return np.asarray(before.take(self.stop) - before.take(self.start), np.int32)
+
     @cached_property
     def _empty(self) -> "EventRanges":
         """An empty range for each entry. Most incidents never occur, so their counts share one array of zeros."""

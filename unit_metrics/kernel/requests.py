@@ -2,12 +2,13 @@
 
 A request is what a user asked for. Most services publish it as one attempt. Gateways log each retry and each step, and
 `grouping` says which attempts belong together. Their costs add up, and `endings` says which of them is final.
+`bills` add what a gateway knows, and `usage` says whether a total is complete.
 """
 
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cached_property
-from typing import NamedTuple, Self
+from typing import Self
 
 import numpy as np
 
@@ -17,6 +18,7 @@ from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, REPORTS_FAULTS, Cal
 from unit_metrics.kernel.calls import Attempts, CallMark, Codes
 from unit_metrics.kernel.endings import find_final_attempts
 from unit_metrics.kernel.grouping import AttemptGroups
+from unit_metrics.kernel.usage import RequestMembers, RequestUsage
 
 
 class Ending(IntEnum):
@@ -61,6 +63,7 @@ class Requests:
     latency: Floats
     """The milliseconds from the start of the first attempt; NaN if unknown, as for `cost`."""
     cost: Floats
+    """The known part of the cost."""
     is_cached: Booleans
     """Whether an outcome says that no model was called, and no other outcome has a cost."""
 
@@ -68,12 +71,13 @@ class Requests:
     def of(cls, attempts: Attempts, outcomes: CallOutcomes) -> Self:
         """Assemble the requests, given events without duplicates."""
         attempt = outcomes.find_attempts(attempts)
-        requests, _ = cls.of_paired(attempts, outcomes.at(attempt >= 0), attempt[attempt >= 0])
+        paired = outcomes.at(attempt >= 0).settle_bills(attempts, attempt[attempt >= 0])
+        requests, _ = cls.of_paired(attempts, paired, attempt[attempt >= 0])
         return requests
 
     @classmethod
-    def of_paired(cls, attempts: Attempts, outcomes: CallOutcomes, attempt: Integers) -> tuple[Self, Integers]:
-        """Return the requests, and the request of each attempt, given the row of each outcome's `attempt`."""
+    def of_paired(cls, attempts: Attempts, outcomes: CallOutcomes, attempt: Integers) -> tuple[Self, RequestUsage]:
+        """Return the requests and their usage, given outcomes after `settle_bills`, and the row of their `attempt`."""
         latency = outcomes.preferred_values(outcomes.latency)
         cost = outcomes.preferred_values(outcomes.cost)
 
@@ -100,6 +104,7 @@ class Requests:
         went_wrong[attempt[has_any_fault(outcomes.faults)]] = True
         retry_time = attempts.arrival[groups.following] - attempts.arrival
 
+        usage = RequestUsage(attempts, outcomes, attempt, by_attempt, first_start)
         has_cost = ~np.isnan(cost)
         fell_back = (CallMark.FALLBACK_USED | CallMark.OTHER_MODEL).is_in(attempts.marks)
         requests = cls(
@@ -118,10 +123,10 @@ class Requests:
             faults=_latest_faults(outcomes.at(tells_faults), by_outcome.request[tells_faults], len(final)),
             fallback=by_attempt.any(fell_back),
             latency=by_outcome.max(waited, where=tells_ending),
-            cost=by_outcome.sum(cost, where=has_cost),
+            cost=usage.known_total(cost),
             is_cached=by_outcome.any(outcomes.is_cached) & ~by_outcome.any(has_cost & ~outcomes.is_cached),
         )
-        return requests, request_of_attempt
+        return requests, usage
 
     @property
     def is_answered(self) -> Booleans:
@@ -146,23 +151,6 @@ class Requests:
         if rows.dtype == bool and rows.all():
             return self
         return type(self)(*(getattr(self, name)[rows] for name in self.__dataclass_fields__))
-
-
-class RequestMembers(NamedTuple):
-    """Aggregates attempts, or outcomes, by request. A maximum or a sum of no values is NaN."""
-
-    request: Integers
-    """The request of each attempt or outcome."""
-    request_count: int
-
-    def any(self, is_marked: Booleans) -> Booleans:
-        return np.bincount(self.request[is_marked], minlength=self.request_count) > 0
-
-    def max(self, values: Floats | Integers, where: Booleans) -> Floats:
-        return max_by_group(values[where].astype(float), self.request[where], self.request_count)
-
-    def sum(self, values: Floats, where: Booleans) -> Floats:
-        return np.where(self.any(where), np.bincount(self.request[where], values[where], self.request_count), np.nan)
 
 
 def _latest_faults(outcomes: CallOutcomes, request: Integers, count: int) -> Codes:

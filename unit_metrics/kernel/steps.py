@@ -7,9 +7,11 @@ Facts, views, readouts and rollback rules all use this module. For example:
     2      8 s      3,000       0.02
     ───────────────────────────────────────────
     the request     11,000      0.03             at the time of the last step's outcome
+
+`bills` are steps of the request that they name. Facts have none.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final, Self, assert_never
 
 import numpy as np
@@ -17,12 +19,13 @@ import numpy as np
 from contracts.flags import Metric
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats, hash_rows, max_by_group
+from unit_metrics.kernel.bills import NO_CALL, without_repeats
 from unit_metrics.kernel.call_outcomes import TimedOutcomes
 from unit_metrics.kernel.calls import Attempts, CallMark
 from unit_metrics.kernel.grouping import AttemptGroups, find_shared_keys
 
 NO_STEP: Final = -1
-"""The request of an outcome that needs no combining, because its request has one attempt."""
+"""The request of an outcome that needs no combining, because its request has one attempt and no bill."""
 
 
 @dataclass(frozen=True)
@@ -30,20 +33,23 @@ class Steps:
     """Says which call outcomes are steps of one request. Columns have an element for each outcome."""
 
     request: Integers
-    """A number for each request with several attempts, or `NO_STEP`."""
+    """A number for each request with several attempts or a bill, or `NO_STEP`."""
     delay: Floats
     """The milliseconds from the start of the request to the start of the step."""
+    is_bill: Booleans
+    call: Integers
+    """A number that an outcome shares with the bills that repeat it."""
 
     @classmethod
     def none(cls, count: int) -> Self:
         """Return the columns for outcomes of which none is a step."""
-        return cls(np.full(count, NO_STEP), np.zeros(count))
+        return cls(np.full(count, NO_STEP), np.zeros(count), np.zeros(count, bool), np.full(count, NO_CALL))
 
     @classmethod
     def of(cls, exposures: Attempts, outcomes: TimedOutcomes) -> Self:
         """Find the steps, given exposures and call outcomes without duplicates."""
         steps = cls.none(len(outcomes))
-        units = exposures.unit[find_shared_keys(exposures)]
+        units = np.append(exposures.unit[find_shared_keys(exposures)], outcomes.unit[outcomes.is_bill])
         if not len(units):
             return steps
 
@@ -57,7 +63,12 @@ class Steps:
 
         groups = AttemptGroups.of(attempts, max_by_group(outcomes.latency[rows], attempt, len(attempts)))
         first = groups.first[attempt]
-        steps.request[rows] = np.where(first == groups.last[attempt], NO_STEP, first)
+        is_step = first != groups.last[attempt]
+        if outcomes.is_bill.any():
+            steps.is_bill[rows] = outcomes.is_bill[rows]
+            steps.call[rows] = outcomes.at(rows).find_calls(attempts, attempt)
+            is_step |= np.isin(first, first[steps.is_bill[rows]])
+        steps.request[rows] = np.where(is_step, first, NO_STEP)
         steps.delay[rows] = (attempts.time[attempt] - attempts.time[first]) / 1_000
         return steps
 
@@ -66,24 +77,27 @@ class Steps:
         return np.not_equal(self.request, NO_STEP)
 
     def at(self, rows: Integers | Booleans) -> Self:
-        return replace(self, request=self.request[rows], delay=self.delay[rows])
+        return type(self)(*(column[rows] for column in vars(self).values()))
 
     def spread(self, is_call: Booleans) -> Self:
         """Return the columns for a table of events, given which of its rows are these outcomes."""
         steps = self.none(len(is_call))
-        steps.request[is_call] = self.request
-        steps.delay[is_call] = self.delay
+        for name, column in vars(self).items():
+            getattr(steps, name)[is_call] = column
         return steps
 
     def combine(self, metric: Metric, readings: Floats) -> Floats:
         """Return a metric's readings with each request's value on its last step, and NaN on its earlier steps.
 
-        The outcomes of a request must be in order of time. Readings that are not finite stay as they are.
+        The outcomes of a request must be in order of time. Readings that are not finite stay as they are. A bill
+        may come days later, so it is the last step only if no other step has a value.
         """
+        if self.is_bill.any():
+            readings = without_repeats(readings, self.is_bill, self.call if metric.reads_usage else self.request)
         rows = np.flatnonzero(self.is_step & np.isfinite(readings))
         if metric.step_rule is None or not len(rows):
             return readings
-        rows = rows[np.argsort(self.request[rows], kind="stable")]
+        rows = rows[np.argsort(2 * self.request[rows] - self.is_bill[rows], kind="stable")]
         is_first = is_run_start(self.request[rows])
         firsts = np.flatnonzero(is_first)
         last_rows = rows[np.roll(is_first, -1)]

@@ -25,7 +25,7 @@ from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 from unit_metrics.kernel.call_outcomes import TIMED_COLUMNS, TimedOutcomes, has_any_fault
 from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, Attempts
-from unit_metrics.kernel.event_rows import EventRows
+from unit_metrics.kernel.event_rows import ANY_VARIATION, EventRows
 from unit_metrics.kernel.steps import Steps
 
 _RECORD: Final = plain_schema(EVENT).append(pa.field("copy", pa.uint64()))
@@ -36,7 +36,7 @@ _CONVERSIONS: Final = {
 _OWNER: Final = {"unit_id": pa.string(), "variation_name": pa.string()}
 
 
-def _number_columns(*tables: type[EventRows]) -> dict[str, pa.DataType]:
+def _number_columns(*tables: type[EventRows | Steps]) -> dict[str, pa.DataType]:
     """Return the types of the kernel's columns. Units are numbered later, since some of their hashes are equal."""
     types: dict[Any, pa.DataType] = {Booleans: pa.bool_(), Floats: pa.float64()}
     columns = (column for table in tables for column in fields(table) if column.name not in {"unit", "model"})
@@ -47,7 +47,7 @@ _STEP_INPUTS: Final = ATTEMPT_COLUMNS | TIMED_COLUMNS | {"kind", "unit_id", "var
 _STEP_EVENT: Final = pa.schema(
     _number_columns(Attempts, TimedOutcomes) | _OWNER | {"copy": pa.uint64(), "is_outcome": pa.bool_()}
 )
-_STEP: Final = pa.schema({"unit_id": pa.string(), "copy": pa.uint64(), "request": pa.int64(), "delay": pa.float64()})
+_STEP: Final = pa.schema({"unit_id": pa.string(), "copy": pa.uint64()} | _number_columns(Steps))
 
 _CALL_EVENT: Final = pa.schema(_number_columns(CallEvents) | _OWNER)
 _REQUEST: Final = pa.schema(
@@ -143,7 +143,9 @@ def _read_step_events(events: pa.Table) -> dict[str, Any]:
 
 
 def _find_steps(events: pa.Table) -> pa.Table:
-    columns = _as_arrays(events) | {"variation": DictionaryColumn.encode(events["variation_name"]).codes}
+    variation = DictionaryColumn.encode(events["variation_name"])
+    is_bill = variation.where(lambda name: name is None)
+    columns = _as_arrays(events) | {"variation": np.where(is_bill, ANY_VARIATION, variation.codes)}
     attempts = Attempts(**{column.name: columns[column.name] for column in fields(Attempts)})
     outcomes = TimedOutcomes(**{column.name: columns[column.name] for column in fields(TimedOutcomes)})
 

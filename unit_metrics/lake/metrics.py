@@ -96,7 +96,7 @@ class MetricGroup:
     @property
     def step_events(self) -> list[str]:
         """The names of the outcomes whose steps any of these metrics combines."""
-        return sorted({column.metric.event for column in self.columns if column.metric.step_rule})
+        return sorted({column.metric.event for column in self.columns if column.metric.needs_requests})
 
     @property
     def is_unpriced(self) -> str:

@@ -2,7 +2,7 @@
 Which rows count for a metric, for readouts and for the queries of signals: `is_read` selects events, `in_window` says when
 they count, and `readings` lists them with their values. metrics.py defines `source` and `column`.
 #}
-{% from "lake/steps.sql" import combined, find_steps %}
+{% from "lake/steps.sql" import combined, find_steps, without_repeats %}
 
 {# Whether a metric reads an event. #}
 {% macro is_read(column) -%}
@@ -61,14 +61,15 @@ A query in which a row is an event, or a row of a table. It has a `reading` for 
 `named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event; `once_within` applies
 corrections, and keeps only the copy that counts. `checksum` orders events of the same time. Events before `since` were deleted.
 `with_records=false` leaves out the events with a flag, which readouts read as arrays; see event_readings.py. It adds
-what a readout needs to choose among copies, with `bytes` in place of a checksum of the record.
+what a readout needs to choose among copies, with `bytes` in place of a checksum of the record, and the `values` of
+the events that meet the condition `is_bill`.
 An event without a timestamp has the time of its record.
 #}
-{% macro readings(source, flag_key, since, with_records=true, once_within=none) %}
+{% macro readings(source, flag_key, since, with_records=true, once_within=none, is_bill="false") %}
 {% if source.table %}
 SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, hash('{{ source.name }}', row_number() OVER ()) AS copy,
-    0::BIGINT AS arrival, (hash(unit_id, event_time, value) >> 33)::INTEGER AS checksum
+    (hash(unit_id, event_time, value) >> 33)::INTEGER AS checksum
     {% for column in source.columns %}
     , {{ reading(column, "value") if column.metric.field else "value" }} AS {{ column.name }}
     {% endfor %}
@@ -77,14 +78,15 @@ FROM {{ source.table }}
 {% if with_records %}
 WITH flag_records AS NOT MATERIALIZED (FROM source.records WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure')
 {% endif %}
-{% if source.step_events and with_records %}
-, steps AS MATERIALIZED (  -- the call outcomes of requests with several attempts
+{% set has_steps = source.step_events and with_records and not source.unit %}
+{% if has_steps %}
+, steps AS MATERIALIZED (  -- the call outcomes of requests with several attempts or a bill
 {{ find_steps(flag_key, source.step_events) }}
 )
 {% endif %}
 SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, copy,
-    (hash(unit_id, copy) >> 33)::INTEGER AS checksum
+    coalesce(checksum, (hash(unit_id, copy) >> 33)::INTEGER) AS checksum
     {% for column in source.columns %}
     , {{ event_reading(column, has_maps=true) }} AS {{ column.name }}
     {% if column.unreadable_mark %}
@@ -92,13 +94,14 @@ SELECT
     {% endif %}
     {% endfor %}
     {% if not with_records %}
-    , {{ UNIT_EVENT_ORDER }} AS arrival, event_id, (hash("values", attributes, nullif(event_time, record_time)) >> 33)::INTEGER AS bytes
+    , generation, "offset", event_id, (hash("values", attributes, nullif(event_time, record_time)) >> 33)::INTEGER AS bytes
     , "values"['evidence.version'] AS version, if(kind = 'outcome', event, NULL) AS event
     , list_has_any(map_keys("values"), {{ OWN_TIME_MARKERS | texts }}) AS has_own_time
-    , {{ source.is_unpriced }} AS is_unpriced
+    , {{ source.is_unpriced }} AS is_unpriced, if({{ is_bill }}, user_request_id, NULL) AS user_request_id, if({{ is_bill }}, "values", NULL) AS "values"
     {% endif %}
 FROM {{ corrected("source.unit_records", 'NULL, map_entries("values")', once_within or (with_records and NEVER)) }}
-WHERE false {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
+{{ "ANTI JOIN (SELECT unit_id, xor(copy, 1::UBIGINT) AS copy FROM steps) USING (unit_id, copy)" if has_steps }}
+WHERE {{ is_bill }} {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
 
 {{ keep_first_copy(UNIT_EVENT_ORDER, once_within) if once_within }}
 {% endif %}
@@ -111,12 +114,19 @@ FROM {{ corrected("flag_records", 'flag_key, "values"', once_within) }} {{ "ANTI
 {{ keep_first_copy(COPY_ORDER, once_within) if once_within }}
 {% if source.step_events %}
 UNION ALL
-SELECT * EXCLUDE (request, delay) REPLACE (
-    {% for column in source.columns if column.metric.step_rule %}
-    {{ combined(column) }} AS {{ column.name }}{{ "," if not loop.last }}
+SELECT * EXCLUDE (request, delay, is_bill, call) REPLACE (
+    {% for column in source.columns if column.metric.needs_requests %}
+    {{ combined(column) if column.metric.step_rule else column.name }} AS {{ column.name }}{{ "," if not loop.last }}
     {% endfor %}
 )
-FROM (SELECT {{ record_columns(source) }}, request, delay FROM steps {{ "WHERE dated_at >= " ~ since if since }})
+FROM (
+    SELECT * REPLACE (
+        {% for column in source.columns if column.metric.needs_requests %}
+        {{ without_repeats(column) }} AS {{ column.name }}{{ "," if not loop.last }}
+        {% endfor %}
+    )
+    FROM (SELECT {{ record_columns(source) }}, request, delay, is_bill, call FROM steps {{ "WHERE dated_at >= " ~ since if since }})
+)
 {% endif %}
 {% endif %}
 {% if since %}
@@ -126,14 +136,14 @@ SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_st
     {% for column in source.columns %}
     , {{ fact_value(column) }} {{ ", false" if column.unreadable_mark }}
     {% endfor %}
-    {{ ", 0, NULL, 0, NULL, NULL, NULL, NULL" if not with_records }}
+    {{ ", NULL, NULL, NULL, 0, NULL, NULL, NULL, NULL, NULL, NULL" if not with_records }}
 FROM source.facts
 WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {% endif %}
 {% endif %}
 {% endmacro %}
 
-{# Keeps the copy that counts, by an order of duplicates.py. A row at least `within` µs apart from the previous copy is a separate event. #}
+{# Keeps the copy that counts, by an order of kernel/duplicates.py. A row at least `within` µs apart from the previous copy is a separate event. #}
 {% macro keep_first_copy(order, within) -%}
 QUALIFY (abs(epoch_us(event_time) - epoch_us(lag(event_time) OVER (PARTITION BY unit_id, copy ORDER BY {{ order }}))) < {{ within }}) IS NOT TRUE
 {%- endmacro %}

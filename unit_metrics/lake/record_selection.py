@@ -8,20 +8,18 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import Instant
-from contracts.wire.columns import KINDS, Kind
+from contracts.wire.columns import Kind
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask, to_microseconds
 from sinks.sql_text import literal, quote_identifier, string_list
 from sinks.time_selection import TimeSelection
-from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.duplicates import COPY_COLUMNS, hash_copies
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.conditions import in_entries, in_map, number_sql
-from unit_metrics.lake.hashing import Hashes, hash_ids
+from unit_metrics.lake.hashing import hash_ids
 
 OUTCOME_KINDS: Final[tuple[Kind, ...]] = ("outcome", "guardrail")
 """The kinds of event that say what came of a call."""
-
-_COPY_INPUTS: Final = frozenset({"kind", "event_id", "event_time", "checksum"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +47,9 @@ class RecordSelection:
             return None
 
         events = filter_batch(rows.select(self._kept_columns), is_selected)
-        return events.append_column("copy", pa.array(_copy_keys(events))) if "copy" in self.columns else events
+        if "copy" not in self.columns:
+            return events
+        return events.append_column("copy", pa.array(hash_copies(events, hash_ids).view(np.uint64)))
 
     def sql(self) -> str:
         """Return the selection as a query of the view."""
@@ -63,7 +63,7 @@ class RecordSelection:
     @property
     def _kept_columns(self) -> list[str]:
         """The stored columns that the result has. The column `copy` is not stored, but computed."""
-        return sorted({*self.columns, *(_COPY_INPUTS if "copy" in self.columns else ())} - {"copy"})
+        return sorted({*self.columns, *(COPY_COLUMNS if "copy" in self.columns else ())} - {"copy"})
 
 
 def keep_selected_times(events: pa.RecordBatch, selection: TimeSelection | None) -> pa.RecordBatch:
@@ -92,15 +92,3 @@ def selected_times_sql(selection: TimeSelection | None, table: str) -> str:
 
 def _is_any_of(column: pa.Array, texts: Collection[str]) -> Booleans:
     return DictionaryColumn.encode(column).where(texts.__contains__)
-
-
-def _copy_keys(events: pa.RecordBatch) -> Hashes:
-    """Return a hash that all copies of an event share: of its kind and ID, or else of its kind, time and checksum."""
-    kind = DictionaryColumn.encode(events["kind"]).map_to_integers(KINDS.index)
-    if not events["event_id"].null_count:
-        return hash_rows(kind, hash_ids(events["event_id"])).view(np.uint64)
-
-    keys = hash_rows(kind, to_microseconds(events["event_time"]), events["checksum"].to_numpy().astype(np.int64))
-    if events["event_id"].null_count < len(events):
-        keys = np.where(events["event_id"].is_valid(), hash_rows(kind, hash_ids(events["event_id"])), keys)
-    return keys.view(np.uint64)

@@ -12,7 +12,10 @@ from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
 from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.kernel.arrays import NEVER
-from unit_metrics.lake.duplicates import COPY_ORDER, UNIT_EVENT_KEY, UNIT_EVENT_ORDER
+from unit_metrics.kernel.duplicates import CONTENT_KEY_SQL, COPY_KEY_SQL, COPY_ORDER_SQL, UNIT_EVENT_ORDER_SQL
+
+UNIT_EVENT_KEY: Final = f"if(event_id IS NULL AND checksum IS NULL, {CONTENT_KEY_SQL}, {COPY_KEY_SQL})"
+"""The column `copy` of events without a flag. They bypass the join, so readers deduplicate them."""
 
 _ENVIRONMENT: Final = Environment(
     loader=FileSystemLoader(Path(__file__).parents[1]),
@@ -33,8 +36,9 @@ _ENVIRONMENT.globals |= {
     "MIN_TIME_VERSION": MIN_TIME_VERSION,
     "OWN_TIME_MARKERS": OWN_TIME_MARKERS,
     "UNIT_EVENT_KEY": UNIT_EVENT_KEY,
-    "COPY_ORDER": COPY_ORDER,
-    "UNIT_EVENT_ORDER": UNIT_EVENT_ORDER,
+    "COPY_KEY": COPY_KEY_SQL,
+    "COPY_ORDER": COPY_ORDER_SQL,
+    "UNIT_EVENT_ORDER": UNIT_EVENT_ORDER_SQL,
 }
 
 

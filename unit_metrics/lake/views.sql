@@ -128,6 +128,17 @@ QUALIFY "values"['evidence.deleted'] IS NULL
 CREATE VIEW source.current_unit_events WITH (defer_binding) AS
 FROM source.corrected('source.unit_records', NULL, map_entries("values"), max_gap := source.longest_window(NULL, event));
 
+-- A row is an outcome without a flag that names its request, once, in the form of source.records. Its `copy` differs in
+-- the last bit from that in source.unit_records, since an event with a flag may have the same name and ID.
+CREATE VIEW source.bills WITH (defer_binding) AS
+SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values", xor(copy, 1::UBIGINT) AS copy),
+    event_time AS dated_at
+FROM (
+    FROM source.current_unit_events
+    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, copy, reused_at ORDER BY {{ UNIT_EVENT_ORDER }})
+)
+WHERE kind = 'outcome' AND user_request_id IS NOT NULL;
+
 -- Formats 1 and 2 stored no duplicate key. records.py sets this to false if the lake has no events in those formats.
 CREATE MACRO source.may_lack_keys() AS true;
 
@@ -162,11 +173,7 @@ SELECT
     assignment_unit, trace_id, user_request_id, event_id, settings, error_type, listed_calls,
     model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, checksum, contract_version, partition,
     window_start, dated_at, fate, reason, generation, topic, record_partition, "offset",
-    CASE
-        WHEN event_id IS NOT NULL THEN hash(kind, event_id)
-        WHEN checksum IS NULL AND source.may_lack_keys() THEN keyless_copy
-        ELSE hash(kind, event_time, checksum)
-    END AS copy
+    if(source.may_lack_keys() AND event_id IS NULL AND checksum IS NULL, keyless_copy, {{ COPY_KEY }}) AS copy
 FROM every_record;
 
 -- A row is a valid event, however often it was published. Of its copies, the row is the copy that readouts count.
@@ -197,7 +204,7 @@ with_flag AS (
 without_flag AS (
     SELECT *, 'by_unit' AS fate
     FROM source.current_unit_events
-    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, copy, reused_at ORDER BY {{ UNIT_EVENT_ORDER }})
+    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, copy, reused_at ORDER BY {{ UNIT_EVENT_ORDER }})
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_id, event_time, "values", attributes, segments, assignment_unit,

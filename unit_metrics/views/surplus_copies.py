@@ -26,9 +26,9 @@ from sinks.formats.arrays import equals_neighbour
 from sinks.query_streams import stream_batches
 from sinks.snapshot import group_partitions
 from sinks.sql_text import literal
+from unit_metrics.kernel.duplicates import COPY_ORDER_SQL
 from unit_metrics.lake.batches import BATCH_ROWS
 from unit_metrics.lake.connection import translated_errors
-from unit_metrics.lake.duplicates import COPY_ORDER
 from unit_metrics.lake.hashing import Hashes
 from unit_metrics.lake.lazy import LazyDataset, flags_of_query
 from unit_metrics.lake.records import LakeRecords
@@ -50,7 +50,7 @@ _DAY_BITS: Final = 8
 """A key is the hash of an event, followed by this many of the last bits of its day's number."""
 _DAY_MASK: Final = 2**_DAY_BITS - 1
 _LACKS_ID: Final = "kind = 'outcome' AND event_id IS NULL"
-_IDENTITY: Final = "if(event_id IS NULL, copy, hash(kind, source.sent_id(event_id)))"
+_IDENTITY: Final = "if(event_id IS NULL, copy, hash(kind, event, source.sent_id(event_id)))"
 
 _HASH_BY_ID: Final = f"hash(flag_key, unit_id, {_IDENTITY}) >> {_DAY_BITS}"
 """Equal for an event's copies, and for its corrections with an ID."""
@@ -126,7 +126,7 @@ def _find_surplus(records: LakeRecords, condition: str) -> Iterator[pa.RecordBat
         versions AS MATERIALIZED (FROM copies UNION ALL FROM dropped_originals),
         counted AS (
             FROM source.corrected('versions', flag_key, "values", max_gap := source.longest_window(flag_key, event))
-            QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, unit_id, copy, reused_at ORDER BY {COPY_ORDER})
+            QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, unit_id, copy, reused_at ORDER BY {COPY_ORDER_SQL})
         ),
         judged AS (
             SELECT

@@ -183,13 +183,19 @@ def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | Ratio
 
 
 def _describe_equal_events(assessment: CandidateAssessment) -> str:
-    count = assessment.observed.losses.equal_events
-    if not count:
-        return ""
-    return (
-        f"Dropped as copies: {count_of(count, 'event')} without an eventId, with the content and time of another. "
-        "If such events are distinct, give each an eventId."
-    )
+    losses = assessment.observed.losses
+    remarks = []
+    if losses.equal_events:
+        remarks.append(
+            f"Dropped as copies: {count_of(losses.equal_events, 'event')} without an eventId, with the content and "
+            "time of another. If such events are distinct, give each an eventId."
+        )
+    if losses.counted_equal_events:
+        remarks.append(
+            f"Counted although they may be copies: at least {count_of(losses.counted_equal_events, 'outcome')} without "
+            "an eventId and a timestamp, with the content of another. If you send events again, give each an eventId."
+        )
+    return " ".join(remarks)
 
 
 def _has_deleted_data(assessment: CandidateAssessment) -> bool:

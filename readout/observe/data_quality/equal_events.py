@@ -1,34 +1,58 @@
-"""Counts the events without an ID that were taken for copies, because another has the same content and timestamp."""
+"""Counts the events without an ID that equal another event. Each may be a copy, or an event of its own."""
 
-from typing import Final
+# ruff: noqa: S608 - our own SQL
+
+from typing import Final, NamedTuple
 
 from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.kernel.duplicates import COPY_KEY_SQL, PLAIN_CHECKSUM_SQL
 from unit_metrics.kernel.spans import TimeSpan
-from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
+from unit_metrics.lake.templates import UNIT_EVENT_KEY
 
 _IS_CHOSEN: Final = "event_id IS NULL AND event_time >= make_timestamptz($since)"
+_IS_READ: Final = f"list_contains($names, coalesce(guardrail, event)) AND {_IS_CHOSEN}"
+_POSITION: Final = 'unit_id, checksum, partition, "offset"'
+_COUNTED: Final = f"count(*) - count(DISTINCT hash(unit_id, {PLAIN_CHECKSUM_SQL}))"
 
 _WITH_FLAG: Final = f"""
-    SELECT count(*) FROM unjoined WHERE flag_key = $flag_key AND reason = 'duplicate' AND {_IS_CHOSEN}
+    SELECT count(*), 0 FROM unjoined WHERE flag_key = $flag_key AND reason = 'duplicate' AND {_IS_CHOSEN}
     UNION ALL
-    SELECT count(*) - count(DISTINCT hash(unit_id, kind, event_time, checksum))
+    SELECT count(*) - count(DISTINCT hash(unit_id, {COPY_KEY_SQL})), 0
     FROM source.open_events
     WHERE flag_key = $flag_key AND {_IS_CHOSEN}
-"""  # noqa: S608 - our own SQL
+    UNION ALL
+    SELECT 0, {_COUNTED}
+    FROM (
+        SELECT {_POSITION} FROM events WHERE flag_key = $flag_key AND kind = 'outcome' AND {_IS_READ}
+        UNION ALL
+        SELECT {_POSITION} FROM source.open_events WHERE flag_key = $flag_key AND kind = 'outcome' AND {_IS_READ}
+    )
+    WHERE checksum IS NOT NULL
+"""
 
 _WITHOUT_FLAG: Final = f"""
-    SELECT count(*) - count(DISTINCT hash(unit_id, {UNIT_EVENT_KEY}))
-    FROM unit_events
-    WHERE list_contains($names, coalesce(guardrail, event)) AND {_IS_CHOSEN}
-"""  # noqa: S608 - our own SQL
+    SELECT count(*) - count(DISTINCT hash(unit_id, {UNIT_EVENT_KEY})), 0 FROM unit_events WHERE {_IS_READ}
+    UNION ALL
+    SELECT 0, {_COUNTED} FROM unit_events WHERE kind = 'outcome' AND checksum IS NOT NULL AND {_IS_READ}
+"""
 
 
-def count_equal_events(population: ExperimentPopulation, entered: TimeSpan) -> int:
-    """Return their number since the first entry: among the flag's events, and those without a flag that it reads."""
+class EqualEvents(NamedTuple):
+    """How many events without an ID equal an earlier event."""
+
+    dropped: int
+    """With a timestamp, they are copies."""
+    counted: int
+    """Without a timestamp, they all count. This has only outcomes that a metric reads, and no rerouted records."""
+
+
+def count_equal_events(population: ExperimentPopulation, entered: TimeSpan) -> EqualEvents:
+    """Count them since the first entry: among the flag's events, and those without a flag that it reads."""
     contract = population.history.contract
-    counts = population.reader.query(_WITH_FLAG, {"flag_key": contract.flag_key, "since": entered.since})
-
     names = sorted({metric.event for metric in contract.plain_metrics if metric.event})
+    chosen = {"names": names, "since": entered.since}
+
+    counts = population.reader.query(_WITH_FLAG, chosen | {"flag_key": contract.flag_key})
     if names and any(file.table == "unit_events" for file in population.reader.whole.snapshot.files):
-        counts += population.reader.undivided.query(_WITHOUT_FLAG, {"names": names, "since": entered.since})
-    return sum(count for (count,) in counts)
+        counts += population.reader.undivided.query(_WITHOUT_FLAG, chosen)
+    return EqualEvents(sum(dropped for dropped, _ in counts), sum(counted for _, counted in counts))

@@ -10,9 +10,9 @@ from contracts.wire.markers import UNREADABLE_PREFIX, VERSION_MARKER
 from readout.observed import RecordLosses
 from sinks.relay_losses import LostEvent, RelayLetter, RelayLosses
 from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.kernel.duplicates import COPY_ORDER_SQL
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.conditions import in_entries, in_map, number_sql
-from unit_metrics.lake.duplicates import COPY_ORDER
 
 _UNREADABLE: Final = f"""
     WITH marked AS (
@@ -22,7 +22,7 @@ _UNREADABLE: Final = f"""
             source.value_of("values", '{VERSION_MARKER}') AS version
         FROM source.records
         WHERE flag_key = $flag_key AND kind = 'outcome' AND event = $event AND coalesce(mark, version) IS NOT NULL
-        QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY {COPY_ORDER}) = 1
+        QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY {COPY_ORDER_SQL}) = 1
         UNION ALL
         SELECT unit_id, hash(event_id), event_time, {{in_map}} AS mark, NULL
         FROM source.current_unit_events

@@ -19,7 +19,7 @@ from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import Integers
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import Floats
-from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
+from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents, select_bills
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded
 from unit_metrics.kernel.requests import Requests
@@ -59,19 +59,21 @@ class ActivityReader:
         manifests = newest_manifests(self._storage)
         needs_tables = any(_may_have_closed(manifest, since) for manifest in manifests)
         windows = {flag_key: self._contract.window_us} if needs_tables else {}
-        event_filter = EventFilter(since, columns, [flag_key], windows, self._until)
+        event_filter = EventFilter(since, columns, [flag_key], windows, self._until, with_unit_events=True)
         new_events = NewEvents(self._storage, event_filter, dict(self._positions))
 
         is_recent = self._events.time >= since
         parts = [self._events.at(is_recent)]
         exclusions = [self._is_excluded[is_recent]]
         for source, events in new_events.read(manifests):
-            if source != UNIT_EVENTS_SOURCE:
+            if source == UNIT_EVENTS_SOURCE:
+                of_flag = select_bills(events, self._contract.call_event)
+            else:
                 of_flag = events.filter(pc.equal(events["flag_key"], flag_key))
-                calls = CallEvents.of(self._contract, of_flag)
-                is_kept = calls.is_needed & (calls.time <= self._until)
-                parts.append(calls.at(is_kept))
-                exclusions.append((calls.is_exposure & is_excluded(self._contract, of_flag))[is_kept])
+            calls = CallEvents.of(self._contract, of_flag)
+            is_kept = calls.is_needed & (calls.time <= self._until)
+            parts.append(calls.at(is_kept))
+            exclusions.append((calls.is_exposure & is_excluded(self._contract, of_flag))[is_kept])
         self._events = CallEvents.followed_by(*parts)
         self._is_excluded = np.concatenate(exclusions)
         self._positions = new_events.positions

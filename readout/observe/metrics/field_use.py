@@ -32,7 +32,9 @@ def _sum_field_use(group: UnitGroup, metric: Metric, read_values: ReadValues, ca
     # A request without an answer has nothing to report. Nor has a call that was repeated or came from a cache.
     excused = group["unanswered"] / np.maximum(group["requests"], 1)
     if metric.event == call_event or is_expense(metric):
-        excused += np.add(group["retries"], group["cache_hits"], dtype=float) / np.maximum(group["attempts"], 1)
+        excused += np.add(group["retried_attempts"], group["cache_hits"], dtype=float) / np.maximum(
+            group["attempts"], 1
+        )
     ignored = np.maximum(absent - excused, 0)
     if counts_absent_field_as_zero(metric):
         ignored *= forms > 0

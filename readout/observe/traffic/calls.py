@@ -48,7 +48,7 @@ class _CallCounts(NamedTuple):
     """The attempts, requests and unusable answers of a variation's units."""
 
     attempts: int
-    retries: int
+    retried_attempts: int
     requests: int
     guessed_requests: int
     answers_by_fault: dict[str, int]
@@ -106,7 +106,7 @@ def read_calls(
         burst=cohort.burst,
         quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),
         unknown_route_share=_share_without_route(population, candidate),
-        retried=ControlAndCandidate(*(side.retries / max(side.attempts, 1) for side in counts)),
+        retried=ControlAndCandidate(*(side.retried_attempts / max(side.attempts, 1) for side in counts)),
         guessed_share=_guessed_share(counts),
         difference=read_difference(population, candidate),
         unusable=MetricStats(MetricSampler(cohort, _unusable_answers).pair(), recent=recent_unusable),
@@ -177,7 +177,7 @@ def _reported_fallbacks(group: UnitGroup, read_fallbacks: ReadValues) -> GroupVa
 
 def _count_calls(group: UnitGroup) -> _CallCounts:
     answers_by_fault = {fault: int(group[f"{fault}_answers"].sum()) for fault in ANSWER_FAULTS}
-    totals = {name: int(group[name].sum()) for name in ("attempts", "retries", "requests", "guessed_requests")}
+    totals = {name: int(group[name].sum()) for name in ("attempts", "retried_attempts", "requests", "guessed_requests")}
     return _CallCounts(**totals, answers_by_fault=answers_by_fault)
 
 

@@ -22,7 +22,7 @@ from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
 from unit_metrics.history.history import flag_keys
-from unit_metrics.lake.duplicates import COPY_ORDER, UNIT_EVENT_ORDER
+from unit_metrics.kernel.duplicates import COPY_ORDER_SQL, UNIT_EVENT_ORDER_SQL
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.views import AddViews, query_unit, read_experiment, read_with_retries
@@ -32,7 +32,7 @@ MAX_QUICK_RECORDS: Final = 500_000
 
 _HERE: Final = Path(__file__).parent
 _RECORDS: Final = Template((_HERE / "records.sql").read_text(encoding="utf-8")).safe_substitute(
-    copy_order=COPY_ORDER, unit_event_order=UNIT_EVENT_ORDER
+    copy_order=COPY_ORDER_SQL, unit_event_order=UNIT_EVENT_ORDER_SQL
 )
 _WINDOWS: Final = (_HERE / "windows.sql").read_text(encoding="utf-8")
 _SIMILAR_IDS: Final = """

@@ -8,7 +8,7 @@ counted AS (
     FROM source.corrected('with_flag', flag_key, "values", max_gap := source.longest_window(flag_key, event))
     QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, copy, reused_at ORDER BY $copy_order)
     UNION ALL
-    SELECT generation, topic, "offset", event_time, (hash(unit_id, copy) >> 33)::INTEGER
+    SELECT generation, topic, "offset", event_time, coalesce(checksum, (hash(unit_id, copy) >> 33)::INTEGER)
     FROM source.current_unit_events
     WHERE unit_id = $unit
     QUALIFY 1 = row_number() OVER (PARTITION BY copy, reused_at ORDER BY $unit_event_order)

@@ -5,10 +5,12 @@ of an event is its name in `Chain.decided`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from ctypes import c_int32
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any
+from zlib import crc32
 
 import numpy as np
 import pyarrow as pa
@@ -94,7 +96,7 @@ def event(
         "key": b"u",
         "headers": [],
     }
-    return row | columns
+    return row | {"checksum": c_int32(crc32(row["value"])).value} | columns
 
 
 def exposure(
@@ -489,10 +491,22 @@ def test_lengthening_a_window_does_not_reopen_decided_times() -> None:
             id="by-time",
         ),
         pytest.param(
-            outcome(1, value="q", event_id="x"),
-            outcome(1, value="p", event_id="x"),
+            outcome(1, value="p", event_id="x", checksum=2),
+            outcome(1, value="q", event_id="x", checksum=-1),
             ["duplicate", "joined"],
-            id="by-value",
+            id="by-checksum",
+        ),
+        pytest.param(
+            outcome(1, value="p", event_id="x"),
+            outcome(2, value="q", event_id="x", event="paid"),
+            ["joined", "joined"],
+            id="other-name",
+        ),
+        pytest.param(
+            guardrail(1, value="p", event_id="x"),
+            guardrail(2, value="q", event_id="x", guardrail="leak"),
+            ["joined", "joined"],
+            id="other-guardrail",
         ),
     ],
 )
@@ -637,8 +651,11 @@ def test_a_fact_has_the_route_of_its_first_exposure() -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_exposures_with_equal_times_are_ordered_by_their_bytes(reverse: bool) -> None:  # noqa: FBT001
-    events = [exposure(0, value="\u00e9", model_route="late"), exposure(0, value="z", model_route="early")]
+def test_exposures_with_equal_times_are_ordered_by_their_checksums(reverse: bool) -> None:  # noqa: FBT001
+    events = [
+        exposure(0, value="a", checksum=2, model_route="late"),
+        exposure(0, value="z", checksum=-1, model_route="early"),
+    ]
     assert the_fact(*(events[::-1] if reverse else events))["model_route"] == "early"
 
 
@@ -838,14 +855,14 @@ def test_a_new_aggregate_can_find_its_readings_by_the_sizes_of_their_groups(monk
 
 
 @pytest.mark.parametrize(("aggregate", "value"), [("first", 1.0), ("last", 2.0)])
-def test_outcomes_with_equal_times_are_ordered_by_their_bytes(aggregate: str, value: float) -> None:
+def test_outcomes_with_equal_times_are_ordered_by_their_checksums(aggregate: str, value: float) -> None:
     contract = with_metrics(
         f"m: {{event: done, field: x, kind: mean, aggregate: {aggregate}, window: 24h, goal: increase}}"
     )
     fact = the_fact(
         exposure(0),
-        outcome(1, value="b", values={"x": 2.0}),
-        outcome(1, value="a", values={"x": 1.0}),
+        outcome(1, value="a", checksum=2, values={"x": 2.0}),
+        outcome(1, value="b", checksum=-1, values={"x": 1.0}),
         contract=contract,
     )
     assert fact["metrics"] == [("m", value)]

@@ -123,7 +123,7 @@ def test_a_close_in_parts_reads_each_event_of_a_hash_ordered_segment_once(monkey
 
     def counted(batch, columns):
         found = batch(columns)
-        read.append(len(found) if "checksum" in columns else 0)
+        read.append(len(found) if "listed_calls" in columns else 0)
         return found
 
     given = replace(due(), new=[replace(source, batches=[partial(counted, batch) for batch in source.batches])])

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from pipeline.join import close, fates, parts, selection
+from pipeline.join import close, parts, selection
 from pipeline.validate import event_batch, fast_reader, spellings
 from pipeline.write import segment_plans, staging
 from sinks.committing import archives
@@ -34,7 +34,6 @@ SMALL = (
     (parts, "PART_EVENTS", (3, 20)),
     (selection, "_SELECT_ALL_RATIO", (0, 1, 1_000)),
     (close, "_PIECE_BYTES", (1, 2_000)),
-    (fates, "_MIN_BLOCK_BYTES", (1, 50)),
     (
         archives,
         "MAX_INLINE_ENTRIES",
