@@ -66,9 +66,11 @@ mutants: venv build/mutmut/has-mutmut ## plant SAMPLE (100) small bugs in the jo
 	PYTHONPATH=$(CURDIR)/build/mutmut $(BIN)/python -m tests.support.mutants --sample $(SAMPLE) --seed $(SEED)
 
 properties: EXAMPLES := 1000
-properties: venv ## run the property tests with EXAMPLES (1000) examples instead of 20, by a new SEED
+properties: LAKES := 20
+properties: venv ## run the property tests with EXAMPLES (1000) examples instead of 20, and on LAKES (20) drawn lakes, by a new SEED
 	HYPOTHESIS_PROFILE=weekly HYPOTHESIS_EXAMPLES=$(EXAMPLES) $(BIN)/pytest -m hypothesis --hypothesis-seed $(SEED) --timeout 3600 \
-		|| { echo "To repeat this run: make properties SEED=$(SEED) EXAMPLES=$(EXAMPLES)"; exit 1; }
+		&& MEANING_SEEDS=$(LAKES) MEANING_FIRST_SEED=$(SEED) $(BIN)/pytest tests/one_meaning \
+		|| { echo "To repeat this run: make properties SEED=$(SEED) EXAMPLES=$(EXAMPLES) LAKES=$(LAKES)"; exit 1; }
 
 chaos: venv ## kill, hang and starve workers and brokers for CHAOS_MINUTES (60), by CHAOS_SEED; see tests/chaos/README.md
 	CHAOS_MINUTES=$(or $(CHAOS_MINUTES),60) $(BIN)/pytest tests/chaos

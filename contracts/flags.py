@@ -229,7 +229,12 @@ class Metric:
         number = find_number(values, self.field)
         if number is None and find_number(values, UNREADABLE_PREFIX + self.field) is None:
             return self.default
-        return number
+        return None if self.reads_cost and (number or 0) < 0 else number
+
+    @property
+    def reads_cost(self) -> bool:
+        """Whether the metric reads the cost of calls, which is unknown if it is negative."""
+        return self.reads_usage and call_field(self.field) == COST_FIELD
 
     @property
     def needs_requests(self) -> bool:

@@ -299,9 +299,9 @@ class RequestStats:
     unanswered: MetricStats = MetricStats(ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
     """The share of a unit's requests that failed or were cancelled. Each unit has the same weight."""
     rates: Mapping[str, MetricSample] = field(default_factory=dict)
-    """The candidate's `fallback`, `failure` and `unanswered` rates, as rules count them, and `reported_fallback`.
+    """The candidate's `fallback`, `failure` and `unanswered` shares of requests, and `reported_fallback`.
 
-    `control_fallback` and `control_latest_fallback` are control's.
+    `control_fallback`, `control_latest_fallback` and `control_drift` are control's.
     """
     own_route_share: float = 1.0
     control_route_share: float = 0.0

@@ -11,6 +11,9 @@ TOKEN_FIELDS: Final = ("inputTokens", "outputTokens")
 FAULT_FIELDS: Final = ("refused", "filtered", "truncated", "empty")
 """The boolean fields that make an answer unusable."""
 
+FREE_FIELD: Final = "freeCall"
+"""True if a cost of 0 is known. Gateways also report 0 for a model without a price."""
+
 ABANDONED_FIELD: Final = "abandoned"
 """True if the user stopped reading the answer. It is not among `CALL_FIELDS`, because a cart can be abandoned too."""
 

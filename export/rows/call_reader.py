@@ -37,6 +37,7 @@ from unit_metrics.kernel.calls import (
     read_marks,
 )
 from unit_metrics.kernel.duplicates import rank_versions
+from unit_metrics.kernel.event_readings import known_costs
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 
 RECORDS_PER_SHARE: Final = 1_000_000
@@ -171,6 +172,7 @@ class CallReader:
         }
         lists = pc.if_else(counts & Reports.MODEL_CALLS > 0, rows["listed_calls"], None)
         columns |= {
+            "cost": known_costs(columns["cost"]),
             "tokens": pack_tokens(columns["input_tokens"], columns["output_tokens"]),
             "is_listed": is_set(lists.is_valid()),
             "request_key": named_request,

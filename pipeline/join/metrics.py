@@ -52,6 +52,7 @@ class _DerivedField:
 
     field: str | None
     default: float | None
+    reads_cost: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +100,7 @@ class FactMetrics:
             self._steps.add_outcomes(outcomes, window)
 
         fields = _fields_of(outcomes)
-        derived = _derived_fields(self._cells.metrics, fields.name.values)
+        derived = _derived_fields(self._cells.metrics, fields)
         for name, metric in derived.items():
             fields = _with_field(fields, name, read_field(metric, outcomes["values"]))
 
@@ -219,7 +220,7 @@ class _Cells:
         """Return the metrics of a contract that read a field of an event."""
 
         def field_of(metric: Metric) -> str | _DerivedField | None:
-            name = _DerivedField(metric.field, metric.default)
+            name = _DerivedField(metric.field, metric.default, metric.reads_cost)
             return name if name in derived else metric.field
 
         return [
@@ -261,12 +262,16 @@ def _fields_of(outcomes: pa.Table) -> _Fields:
     return _Fields(outcome, DictionaryColumn.encode(names), values.to_numpy())
 
 
-def _derived_fields(metrics: Sequence[Metric], stored_names: Sequence[str]) -> dict[_DerivedField, Metric]:
-    """Return the metrics that count events, have a default, or read a field that is stored in another spelling."""
+def _derived_fields(metrics: Sequence[Metric], stored: _Fields) -> dict[_DerivedField, Metric]:
+    """Return the metrics that count events, have a default, or may meet another spelling or a negative cost."""
+    has_negative = (stored.value < 0).any()
     return {
-        _DerivedField(metric.field, metric.default): metric
+        _DerivedField(metric.field, metric.default, metric.reads_cost): metric
         for metric in metrics
-        if metric.field is None or metric.default is not None or other_spellings(metric.field, stored_names)
+        if metric.field is None
+        or metric.default is not None
+        or other_spellings(metric.field, stored.name.values)
+        or (metric.reads_cost and has_negative)
     }
 
 

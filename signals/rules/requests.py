@@ -21,7 +21,6 @@ from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Booleans
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.call_events import CallEvents
-from unit_metrics.kernel.calls import CallMark
 from unit_metrics.kernel.requests import Requests
 from unit_metrics.kernel.spans import TimeSpan
 
@@ -110,8 +109,8 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
         return "bool_or(fallback)::DOUBLE"
 
     def count_causes(self, observations: CallEvents, variation: int, since: Instant, until: Instant) -> SignalNumbers:
-        _, attempts = observations.attempts()
-        times = attempts.time[CallMark.OTHER_MODEL.is_in(attempts.marks) & (attempts.variation == variation)]
+        requests = observations.requests(needs_outcomes=False)
+        times = requests.start[requests.has_other_model & (requests.variation == variation)]
         if not len(times):
             return {}
         is_in_window = (times >= since) & (times < until)

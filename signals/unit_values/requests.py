@@ -60,10 +60,11 @@ def _await_retries(requests: Requests) -> Requests:
     """End each unusable request only when a retry would have been published, and leave it out until then.
 
     A gateway publishes a failed attempt before its backoff. The flag's earlier retries show how long they take.
+    Likewise, it publishes an embedding before the planned model's answer.
     """
     retry_times = requests.retry_time[requests.is_usable & (requests.retry_time > 0)]
     usual_time = int(np.quantile(retry_times, _RETRY_QUANTILE)) if len(retry_times) else 0
-    may_be_retried = ~requests.is_usable & ~requests.cancelled
+    may_be_retried = (~requests.is_usable & ~requests.cancelled) | requests.has_other_model
     wait = np.maximum(usual_time, _BACKOFF * requests.has_parts) * may_be_retried
 
     end = requests.end + wait

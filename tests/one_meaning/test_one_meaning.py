@@ -1,9 +1,5 @@
-"""Facts, views, readouts, exports, `evidence unit`, rules and their queries agree with one plain model.
+"""Facts, views, readouts, exports, `evidence unit`, rules and their queries agree with one plain model."""
 
-`MEANING_SEEDS=50` draws more lakes.
-"""
-
-import os
 import random
 from contextlib import closing
 from statistics import fmean
@@ -25,6 +21,7 @@ from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.lineage import newest_manifests
 from tests.support.metrics import model
 from tests.support.metrics.model import Model
+from tests.support.metrics.seeds import meaning_seeds
 from tests.support.metrics.strategies import END, HOUR, VARIATIONS, Drawn, draw_metrics
 from tests.support.readout.releases import BEGIN, row
 from tests.support.readout.units import read_unit_path
@@ -38,7 +35,7 @@ LOOK = 7 * HOUR
 """Some metric windows are still open then."""
 
 
-@pytest.fixture(scope="module", params=range(int(os.environ.get("MEANING_SEEDS", "1"))))
+@pytest.fixture(scope="module", params=meaning_seeds(1))
 def drawn(request, tmp_path_factory):
     drawn = Drawn(tmp_path_factory.mktemp("lake"), request.param)
     play = drawn.play

@@ -1,9 +1,5 @@
-"""Rules, their queries, the readout, "Right now", exports and the doctor all find the requests that users made.
+"""Rules, their queries, the readout, "Right now", exports and the doctor all find the requests that users made."""
 
-`MEANING_SEEDS=50` draws more lakes.
-"""
-
-import os
 from collections import Counter, defaultdict
 from contextlib import closing
 from operator import attrgetter
@@ -28,6 +24,7 @@ from tests.support.exported_tables import Exported
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.lake.auditing import topics_of, wrong
 from tests.support.metrics.requests import FAULTS, RULES, DrawnRequests
+from tests.support.metrics.seeds import meaning_seeds
 from tests.support.readout.releases import BEGIN, MINUTE, at
 from tests.support.signals.example import SIGNAL
 from unit_metrics.kernel.requests import Ending
@@ -39,7 +36,7 @@ START = to_microseconds(BEGIN)
 VARIATIONS = ("control", "candidate")
 
 
-@pytest.fixture(scope="module", params=range(int(os.environ.get("MEANING_SEEDS", "2"))))
+@pytest.fixture(scope="module", params=meaning_seeds(2))
 def drawn(request, tmp_path_factory):
     drawn = DrawnRequests(tmp_path_factory.mktemp("lake"), request.param)
     play = drawn.play
@@ -52,12 +49,12 @@ def drawn(request, tmp_path_factory):
         yield drawn
 
 
-def rate(requests, name):
-    """Return the mean of the units' shares; for fallbacks, the share of units with any."""
+def rate(requests, name, *, in_rule=False):
+    """Return the mean of the units' shares; for a rule on fallbacks, the share of units with any."""
     by_unit = defaultdict(list)
     for request in requests:
         by_unit[request.unit].append(request.ending in FAULTS if name == "fault" else getattr(request, name))
-    return pytest.approx(fmean(map(max if name == "fallback" else fmean, by_unit.values())), rel=1e-5)
+    return pytest.approx(fmean(map(max if in_rule and name == "fallback" else fmean, by_unit.values())), rel=1e-5)
 
 
 def rows(requests, *names):
@@ -71,8 +68,8 @@ def test_rules_on_rates_and_their_queries(drawn, name):
         candidate, *_ = rule.watch(events, TimeRange(START + HOUR - 20 * SECOND, START + HOUR))
         signal = candidate.signal(-1)
         requests = [each for each in drawn.of("candidate") if START + each.start * SECOND >= signal.evidence.since]
-        assert signal.evidence.numbers["share"] == rate(requests, name)
-    assert drawn.connection.sql(rule.query(signal)).fetchall()[0][2] == rate(requests, name)
+        assert signal.evidence.numbers["share"] == rate(requests, name, in_rule=True)
+    assert drawn.connection.sql(rule.query(signal)).fetchall()[0][2] == rate(requests, name, in_rule=True)
 
 
 def test_the_rule_for_gross_harm(drawn):

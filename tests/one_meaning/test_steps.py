@@ -1,11 +1,8 @@
 """Cutting a request into steps changes no figure of facts, views, readouts, rules and their queries.
 
 Neither does another spelling of the call fields, nor a zero that is left out of a field with a default.
-
-`MEANING_SEEDS=50` draws more lakes.
 """
 
-import os
 import random
 from contextlib import closing
 from functools import partial
@@ -27,6 +24,7 @@ from signals.rules.kinds import detectors_of
 from signals.rules.route_traffic import RouteTraffic
 from sinks.committing.lineage import newest_manifests
 from tests.support.lake.auditing import topics_of, wrong
+from tests.support.metrics.seeds import meaning_seeds
 from tests.support.readout.releases import BEGIN, MINUTE, SOLVED, Play, metric, row
 from tests.support.readout.units import read_unit_path
 from tests.support.spellings import SPELLINGS
@@ -131,7 +129,7 @@ WAYS = {  # what names the request; the pauses between its steps; the pauses bet
     "a trace per request": (lambda number: {"traceId": f"t{number}"}, [0, 5], [0, 2]),
     "a trace per conversation": (lambda _: {"traceId": "t"}, [0, 5], [6, 60]),
 }
-SEEDS = range(int(os.environ.get("MEANING_SEEDS", "1")))
+SEEDS = meaning_seeds(1)
 
 
 @pytest.fixture(scope="module", params=[(way, seed) for way in WAYS for seed in SEEDS], ids=str)

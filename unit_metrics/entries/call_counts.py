@@ -12,6 +12,7 @@ from contracts.flags import Contract
 from contracts.metrics.windows import MetricWindow
 from contracts.wire.spellings import call_field
 from sinks.formats.arrays import Booleans, is_run_start
+from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,
     CallOutcomes,
@@ -24,7 +25,7 @@ from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import EntryWindows, EventRanges, UnitEvents, first_rows
-from unit_metrics.kernel.requests import Requests
+from unit_metrics.kernel.requests import Requests, find_helpers
 from unit_metrics.kernel.steps import Steps
 from unit_metrics.lake.metrics import MAX_COUNT
 
@@ -51,7 +52,7 @@ class CallRoles:
         # Entries need the outcomes of requests only for faults, and to divide traces.
         needs_outcomes = may_have_steps or readings["faults"].any()
         outcomes = readings.without((readings["preference"] == OutcomePreference.NONE) | (not needs_outcomes))
-        requests = Requests.of(attempts, as_outcomes(outcomes))
+        requests, usage = Requests.of(attempts, as_outcomes(outcomes))
         last_attempts = np.flatnonzero(self.is_attempt)[requests.last_attempt]
 
         def by_call(by_request: npt.NDArray[Any]) -> npt.NDArray[Any]:
@@ -62,18 +63,37 @@ class CallRoles:
         self.is_last = by_call(requests.attempts > 0)
         self.is_answered = self.is_attempt & ~CallMark.UNANSWERED.is_in(calls["marks"])
         self.is_retried = self.is_attempt & ~self.is_answered & ~self.is_last
-        self.retries = self.is_retried.astype(np.int64)
+        self.retries = self.is_retried.astype(float)
         """Also has the retries that a call's outcome lists, if the readings count them."""
         if "retries" in readings.table.column_names:
             listing = readings.without(~(readings["retries"] > 0))
             attempt = as_outcomes(listing).find_attempts(attempts)
             rows = np.flatnonzero(self.is_attempt)[attempt[attempt >= 0]]
-            np.add.at(self.retries, rows, listing["retries"][attempt >= 0].astype(np.int64))
+            np.add.at(self.retries, rows, listing["retries"][attempt >= 0])
         self.is_guessed = by_call(requests.is_guessed)
         self.fallback = by_call(requests.fallback)
         self.failed = by_call(requests.failed)
         self.cancelled = by_call(requests.cancelled)
         self.faults = by_call(requests.faults & ~_faults_with_metric(contract))
+
+        self._by_attempt = usage.by_attempt
+        self._last_attempts = last_attempts
+        is_last = self.is_last[self.is_attempt]
+        is_helper = find_helpers(attempts.marks, usage.by_attempt, is_last)
+        self._is_served = (self.is_answered[self.is_attempt] | is_last) & ~is_helper
+        self.drifted = self.share_of_request(CallMark.DRIFTED.is_in(calls["marks"])) > 0
+
+    def share_of_request(self, is_marked: Booleans) -> Floats:
+        """Return on each final attempt which share of its request's answers is marked, and 0 on all other calls.
+
+        Helper calls are left out. A final attempt counts even if it has failed.
+        """
+        if len(self._last_attempts) == len(is_marked):  # each call is a request
+            return is_marked.astype(float)
+        shares = np.zeros(len(is_marked))
+        marked = self._by_attempt.count_marked(self._is_served & is_marked[self.is_attempt])
+        shares[self._last_attempts] = marked / self._by_attempt.count_marked(self._is_served)
+        return shares
 
 
 def describe_calls(
@@ -94,6 +114,7 @@ def describe_calls(
 
     fallbacks = ranges.count(roles.fallback)
     failures = ranges.count(roles.failed)
+    is_drifted = CallMark.DRIFTED.is_in(calls["marks"])
     after_first_call = EventRanges(ranges.start + 1, ranges.stop)
     columns = entering.columns() | {
         "entered_at": entering.time,
@@ -101,7 +122,7 @@ def describe_calls(
         "evaluations": ranges.count(~roles.is_attempt),
         "attempts": ranges.count(roles.is_attempt),
         "retried_attempts": ranges.count(roles.is_retried),
-        "retries": ranges.sum(roles.retries),
+        "retries": ranges.sum(roles.retries).astype(np.int32),
         "cache_hits": ranges.count(roles.is_answered & CallMark.CACHE_HIT.is_in(calls["marks"])),
         "all_answers": _count_all_answers(entering, roles),
         "return_days": _count_return_days(entering, grows_until),
@@ -113,10 +134,12 @@ def describe_calls(
         "unanswered": ranges.count(roles.is_last & ~roles.is_answered),
         "fallbacks": fallbacks,
         "fallback": fallbacks > 0,
+        "reported_fallbacks": ranges.count(roles.fallback & ~roles.drifted),
+        "drifted_requests": ranges.count(roles.drifted),
         "failures": failures,
         "failed": failures > 0,
         "cancelled": ranges.count(roles.cancelled) > 0,
-        "route_drift": ranges.count(CallMark.DRIFTED.is_in(calls["marks"])) > 0,
+        "route_drift": ranges.count(is_drifted) > 0,
         "crossover": after_first_call.count(is_run_start(calls["variation"])) > 0,
         "active_seconds": ((calls["time"][ranges.stop - 1] - entering.time) // SECOND).astype(np.int32),
     }
@@ -129,7 +152,10 @@ def describe_calls(
         columns[f"answers_{window}"] = _as_bytes(in_window.count(roles.is_answered & roles.is_last))
     for route, window in routes:
         ran_route = calls["routes"] & (1 << route) > 0
-        columns[f"ran_{route}_{window}"] = _percentages(entry_windows.ranges(window), ran_route, roles)
+        ran = own = _percentages(entry_windows.ranges(window), ran_route, roles)
+        if roles.drifted.any():
+            own = _percentages(entry_windows.ranges(window), ran_route & ~is_drifted, roles)
+        columns |= {f"ran_{route}_{window}": ran, f"kept_{route}_{window}": own}
     return columns
 
 
@@ -196,13 +222,9 @@ def _count_return_days(entering: FirstExposures, until: Instant) -> npt.NDArray[
 
 
 def _percentages(ranges: EventRanges, ran_route: Booleans, roles: CallRoles) -> npt.NDArray[np.uint8]:
-    """Return the percentage of each entry's calls that ran a route.
-
-    Flag evaluations and retried attempts count only for an entry that has no other calls.
-    """
-    is_served = roles.is_answered | roles.is_last
-    served = ranges.count(is_served)
-    ran = ranges.count(ran_route & is_served)
+    """Return the percentage of each entry's requests that ran a route. An entry without requests has its calls."""
+    served = ranges.count(roles.is_last)
+    ran = ranges.sum(roles.share_of_request(ran_route))
     if not served.all():
         ran = np.where(served > 0, ran, ranges.count(ran_route))
         served = np.where(served > 0, served, ranges.sizes)

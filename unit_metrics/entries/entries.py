@@ -144,9 +144,10 @@ class UnitGroup:
         counts: npt.NDArray[np.uint8] = self[f"steps_{window}" if per_step else f"answers_{window}"]
         return counts
 
-    def route_percentages(self, variation: str, window: MetricWindow) -> Percentages:
-        """Return the percentage of each unit's calls in a metric window that ran a variation's route."""
-        percentages: Percentages = self[f"ran_{self._query.variations.index(variation)}_{window}"]
+    def route_percentages(self, variation: str, window: MetricWindow, *, without_drift: bool = False) -> Percentages:
+        """Return the percentage of each unit's requests in a metric window that ran a variation's route."""
+        name = "kept" if without_drift else "ran"
+        percentages: Percentages = self[f"{name}_{self._query.variations.index(variation)}_{window}"]
         return percentages
 
     @property

@@ -140,7 +140,7 @@ class CallEvents(Attempts, CallOutcomes):
         outcomes = self._with_corrections() if self.version.any() else self
         if needs_outcomes or len(find_shared_keys(attempts)):
             rows = outcomes._find_outcomes(read_since)  # noqa: SLF001 - of the same class
-        requests = Requests.of(attempts, CallOutcomes.select(outcomes, rows))
+        requests, _ = Requests.of(attempts, CallOutcomes.select(outcomes, rows))
         return replace(requests, last_attempt=attempt_rows[requests.last_attempt]).at(requests.start >= since)
 
     def _with_corrections(self) -> Self:

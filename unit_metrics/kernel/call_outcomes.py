@@ -33,7 +33,7 @@ from unit_metrics.kernel.arrays import (
 from unit_metrics.kernel.bills import NO_CALL, find_billed_calls, pack_tokens, without_repeats
 from unit_metrics.kernel.calls import NO_KEY, PART_BITS, Attempts, Codes, named_requests
 from unit_metrics.kernel.duplicates import HashTexts
-from unit_metrics.kernel.event_readings import NamedEvents
+from unit_metrics.kernel.event_readings import NamedEvents, known_costs
 from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT, EventRows
 
 ANSWER_FAULTS: Final = {fault: 1 << position for position, fault in enumerate(FAULT_FIELDS)}
@@ -87,7 +87,7 @@ class TimedOutcomes(EventRows):
             number_lookup(outcomes["values"], field).fill_null(np.nan).to_numpy()
             for field in (LATENCY_FIELD, COST_FIELD, *TOKEN_FIELDS)
         )
-        columns = call_id, is_from_client, request_key, latency, cost, pack_tokens(*tokens)
+        columns = call_id, is_from_client, request_key, latency, known_costs(cost), pack_tokens(*tokens)
         return TimedOutcomes(rows.time, rows.unit, rows.variation, *columns)
 
     @property
@@ -242,7 +242,7 @@ def read_outcome_columns(
         "preference": preference * is_call_outcome,
         "faults": faults,
         "latency": latency.copy(),  # a view would keep all fields in memory
-        "cost": cost.copy(),
+        "cost": known_costs(cost),
         "tokens": pack_tokens(*map(events.numbers, TOKEN_FIELDS)),
         "is_cached": events.numbers("modelCalls") == 0,
         "is_hedged": events.numbers("hedged") > 0,

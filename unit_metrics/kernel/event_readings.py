@@ -10,7 +10,7 @@ import pyarrow as pa
 from contracts.flags import Metric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
-from contracts.metrics.request_fields import COST_FIELD
+from contracts.metrics.request_fields import COST_FIELD, FREE_FIELD
 from contracts.metrics.traits import is_unknown_without_field
 from contracts.wire.markers import UNREADABLE_PREFIX
 from contracts.wire.spellings import other_spellings
@@ -86,9 +86,9 @@ class NamedEvents:
         return is_unreadable
 
     def is_unpriced(self) -> Booleans:
-        """Return which events have output tokens and a cost of 0, but are no cache hits."""
-        is_free = self.numbers(COST_FIELD) == 0
-        return np.asarray(is_free & (self.numbers("outputTokens") > 0) & (self.numbers("modelCalls") != 0))
+        """Return which events have output tokens and a cost of 0, but are neither cache hits nor declared free."""
+        is_free = (self.numbers("modelCalls") == 0) | (self.numbers(FREE_FIELD) > 0)
+        return np.asarray((self.numbers(COST_FIELD) == 0) & (self.numbers("outputTokens") > 0) & ~is_free)
 
     def _read_column(self, code: int) -> Floats:
         """Return the field with a code. The same pass over the entries reads the fields with neighbouring codes."""
@@ -118,6 +118,11 @@ class NamedEvents:
         return np.where(stored.where(partial(_is_unknown, condition)), np.nan, is_met)
 
 
+def known_costs(costs: Floats) -> Floats:
+    """Return NaN for the negative costs of calls. Some price lists have -1 per token for a model without a price."""
+    return np.where(costs < 0, np.nan, costs)
+
+
 def read_field(metric: Metric, values: pa.ChunkedArray) -> Floats:
     """Return `Metric.read` for a column of events' values, with NaN for None."""
     return _read_field(metric, partial(_look_up, values), len(values))
@@ -135,17 +140,18 @@ def _look_up(values: pa.ChunkedArray, field: str) -> Floats:
 def _is_unreadable(metric: Metric, numbers_of: Callable[[str], Floats], event_count: int) -> Booleans:
     if is_unknown_without_field(metric):
         return np.isnan(_read_field(metric, numbers_of, event_count))
-    return ~np.isnan(numbers_of(f"{UNREADABLE_PREFIX}{metric.field}"))
+    is_unreadable = ~np.isnan(numbers_of(f"{UNREADABLE_PREFIX}{metric.field}"))
+    return is_unreadable | (numbers_of(COST_FIELD) < 0) if metric.reads_cost else is_unreadable
 
 
 def _read_field(metric: Metric, numbers_of: Callable[[str], Floats], event_count: int) -> Floats:
     if metric.field is None:
         return np.ones(event_count)
     numbers = numbers_of(metric.field)
-    if metric.default is None:
-        return numbers
-    is_absent = np.isnan(numbers) & np.isnan(numbers_of(UNREADABLE_PREFIX + metric.field))
-    return np.where(is_absent, metric.default, numbers)
+    if metric.default is not None:
+        is_absent = np.isnan(numbers) & np.isnan(numbers_of(UNREADABLE_PREFIX + metric.field))
+        numbers = np.where(is_absent, metric.default, numbers)
+    return known_costs(numbers) if metric.reads_cost else numbers
 
 
 def _is_unknown(condition: Condition, *stored: object) -> bool:

@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 from contracts.durations import Duration, Instant
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour
-from unit_metrics.kernel.arrays import NEVER, is_set, min_by_group, unit_time_keys
+from unit_metrics.kernel.arrays import NEVER, Floats, is_set, min_by_group, unit_time_keys
 
 Counts = npt.NDArray[np.int32]
 
@@ -113,10 +113,10 @@ class EventRanges:
         """Return the number of marked events in each range."""
         return self.among(is_marked).sizes
 
-    def sum(self, counts: Integers) -> Counts:
+    def sum(self, numbers: Floats) -> Floats:
         """Return the sum of a number of each event in each range."""
-        before = np.append(0, np.cumsum(counts))
-        return np.asarray(before.take(self.stop) - before.take(self.start), np.int32)
+        before = np.append(0, np.cumsum(numbers))
+        return np.asarray(before.take(self.stop) - before.take(self.start))
 
     @cached_property
     def _empty(self) -> "EventRanges":

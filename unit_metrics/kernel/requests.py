@@ -53,13 +53,15 @@ class Requests:
     has_parts: Booleans
     """Whether its `userRequestId` shows that the service publishes single attempts, so that a retry may follow."""
     retry_time: Floats
-    """The longest time from the publication of an unusable attempt to that of its retry; NaN without a retry."""
+    """The longest time from the publication of an unusable attempt or a helper call to that of the next attempt."""
     failed: Booleans
     cancelled: Booleans
     faults: Codes
     """The bits of `ANSWER_FAULTS` and `REPORTS_FAULTS`. An empty answer has usually failed too."""
     fallback: Booleans
-    """Whether any attempt reports a fallback, or was answered by another model."""
+    """Whether any attempt reports a fallback, or another model answered in place of the planned model."""
+    has_other_model: Booleans
+    """Whether only the model shows that fallback. The planned model may still answer, as after an embedding."""
     latency: Floats
     """The milliseconds from the start of the first attempt; NaN if unknown, as for `cost`."""
     cost: Floats
@@ -68,12 +70,11 @@ class Requests:
     """Whether an outcome says that no model was called, and no other outcome has a cost."""
 
     @classmethod
-    def of(cls, attempts: Attempts, outcomes: CallOutcomes) -> Self:
+    def of(cls, attempts: Attempts, outcomes: CallOutcomes) -> tuple[Self, RequestUsage]:
         """Assemble the requests, given events without duplicates."""
         attempt = outcomes.find_attempts(attempts)
         paired = outcomes.at(attempt >= 0).settle_bills(attempts, attempt[attempt >= 0])
-        requests, _ = cls.of_paired(attempts, paired, attempt[attempt >= 0])
-        return requests
+        return cls.of_paired(attempts, paired, attempt[attempt >= 0])
 
     @classmethod
     def of_paired(cls, attempts: Attempts, outcomes: CallOutcomes, attempt: Integers) -> tuple[Self, RequestUsage]:
@@ -100,13 +101,15 @@ class Requests:
         describes_answer = is_final[attempt] | ((outcomes.faults > 0) & (began <= final_start))
         tells_faults = tells_ending & describes_answer & outcomes.is_preferred(outcomes.faults > 0)
 
-        went_wrong = CallMark.FAILED.is_in(attempts.marks)
-        went_wrong[attempt[has_any_fault(outcomes.faults)]] = True
+        needs_next = (CallMark.FAILED | CallMark.OTHER_MODEL).is_in(attempts.marks)
+        needs_next[attempt[has_any_fault(outcomes.faults)]] = True
         retry_time = attempts.arrival[groups.following] - attempts.arrival
 
         usage = RequestUsage(attempts, outcomes, attempt, by_attempt, first_start)
         has_cost = ~np.isnan(cost)
-        fell_back = (CallMark.FALLBACK_USED | CallMark.OTHER_MODEL).is_in(attempts.marks)
+        reports_fallback = by_attempt.any(CallMark.FALLBACK_USED.is_in(attempts.marks))
+        is_helper = find_helpers(attempts.marks, by_attempt, is_final)
+        has_other_model = (CallMark.OTHER_MODEL.is_in(attempts.marks) & ~is_helper)[is_final] & ~reports_fallback
         requests = cls(
             last_attempt=np.flatnonzero(is_final),
             unit=final.unit,
@@ -117,11 +120,12 @@ class Requests:
             attempts=np.bincount(request_of_attempt, minlength=len(final)),
             is_guessed=groups.is_guessed[is_final],
             has_parts=final.is_part_of_request,
-            retry_time=by_attempt.max(retry_time, where=went_wrong & ~is_final),
+            retry_time=by_attempt.max(retry_time, where=needs_next & ~is_final),
             failed=CallMark.FAILED.is_in(final.marks),
             cancelled=CallMark.CANCELLED.is_in(final.marks),
             faults=_latest_faults(outcomes.at(tells_faults), by_outcome.request[tells_faults], len(final)),
-            fallback=by_attempt.any(fell_back),
+            fallback=reports_fallback | has_other_model,
+            has_other_model=has_other_model,
             latency=by_outcome.max(waited, where=tells_ending),
             cost=usage.known_total(cost),
             is_cached=by_outcome.any(outcomes.is_cached) & ~by_outcome.any(has_cost & ~outcomes.is_cached),
@@ -151,6 +155,15 @@ class Requests:
         if rows.dtype == bool and rows.all():
             return self
         return type(self)(*(getattr(self, name)[rows] for name in self.__dataclass_fields__))
+
+
+def find_helpers(marks: Codes, by_attempt: RequestMembers, is_final: Booleans) -> Booleans:
+    """Return which attempts are helper calls, such as embeddings: another model ran, but did not replace the planned.
+
+    It replaces the planned model only if it gave the request's final answer, and the planned model gave no answer.
+    """
+    has_planned_answer = by_attempt.any(CallMark.PLANNED_MODEL.is_in(marks))[by_attempt.request]
+    return (CallMark.OTHER_MODEL | CallMark.UNKNOWN_MODEL).is_in(marks) & (has_planned_answer | ~is_final)
 
 
 def _latest_faults(outcomes: CallOutcomes, request: Integers, count: int) -> Codes:

@@ -39,10 +39,10 @@ def field_sql(metric: Metric, lookup: Lookup) -> str:
     if metric.field is None:
         return "1::DOUBLE"
     number = number_sql(metric.field, lookup)
-    if metric.default is None:
-        return number
-    is_readable = f"{number_sql(UNREADABLE_PREFIX + metric.field, lookup)} IS NULL"
-    return f"coalesce({number}, if({is_readable}, '{metric.default!r}'::DOUBLE, NULL))"
+    if metric.default is not None:
+        is_readable = f"{number_sql(UNREADABLE_PREFIX + metric.field, lookup)} IS NULL"
+        number = f"coalesce({number}, if({is_readable}, '{metric.default!r}'::DOUBLE, NULL))"
+    return f"if({number} >= 0, {number}, NULL)" if metric.reads_cost else number
 
 
 def conditions_sql(metric: Metric, lookup: Lookup = in_map) -> str:

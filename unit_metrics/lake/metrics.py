@@ -6,7 +6,7 @@ from typing import Final
 
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from contracts.metrics.aggregates import AggregateTraits, aggregate_traits
-from contracts.metrics.request_fields import COST_FIELD
+from contracts.metrics.request_fields import COST_FIELD, FREE_FIELD
 from contracts.metrics.traits import doubts_free_calls, is_expected_per_request, is_unknown_without_field
 from contracts.metrics.windows import MetricWindow
 from contracts.wire.markers import UNREADABLE_PREFIX
@@ -57,10 +57,13 @@ class MetricColumn:
 
     def is_unreadable(self, *, has_maps: bool) -> str:
         """Return the SQL for whether an event has the `unreadable_mark`, or lacks a field that it must have."""
+        lookup = in_map if has_maps else in_entries
         if is_unknown_without_field(self.metric):
             is_unknown = f"{self.field(has_maps=has_maps)} IS NULL"
         else:
-            is_unknown = f"{number_sql(self.unreadable_mark or '', in_map if has_maps else in_entries)} IS NOT NULL"
+            is_unknown = f"{number_sql(self.unreadable_mark or '', lookup)} IS NOT NULL"
+            if self.metric.reads_cost:
+                is_unknown = f"({is_unknown} OR ({number_sql(COST_FIELD, lookup)} < 0) IS TRUE)"
         return f"{is_unknown} AND ({self.meets(has_maps=has_maps)}) IS TRUE" if self.metric.where else is_unknown
 
     def meets(self, *, has_maps: bool) -> str:
@@ -103,8 +106,9 @@ class MetricGroup:
         """`NamedEvents.is_unpriced` in SQL, for events without a flag; false if no metric asks for it."""
         if not any(doubts_free_calls(column.metric) for column in self.columns):
             return "false"
-        cost, tokens, calls = (number_sql(field, in_map) for field in (COST_FIELD, "outputTokens", "modelCalls"))
-        return f"{cost} = 0 AND {tokens} > 0 AND {calls} IS DISTINCT FROM 0"
+        fields = (COST_FIELD, "outputTokens", "modelCalls", FREE_FIELD)
+        cost, tokens, calls, free = (number_sql(field, in_map) for field in fields)
+        return f"{cost} = 0 AND {tokens} > 0 AND {calls} IS DISTINCT FROM 0 AND {free} IS DISTINCT FROM 1"
 
     @property
     def window(self) -> MetricWindow:

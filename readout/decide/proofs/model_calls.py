@@ -227,8 +227,7 @@ def _route_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
     """Yield at most one objection if a variation mostly ran another route than the flag file names."""
     calls = assessment.stats.calls
     control = assessment.names.control
-    drifted_units = assessment.observed.marks.get("route_drift", {}).get(control, 0)
-    control_drift_share = drifted_units / max(assessment.observed.units[control], 1)
+    control_drift_share = _share_or_zero(calls.rates.get("control_drift"))
 
     if not assessment.stats.units.candidate:
         yield assessment.objection(Cause.NO_EXPOSURE)

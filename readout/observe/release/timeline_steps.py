@@ -9,7 +9,7 @@ from contracts.times import to_datetime
 from readout.format import round_significant
 from readout.observe.live.values import provisional_values
 from readout.observe.metrics.samples import MetricSampler, entered_in, estimate
-from readout.observe.traffic.calls import failed_requests, units_with_fallback
+from readout.observe.traffic.calls import failed_requests, fallback_requests
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, metrics_by_role
 from readout.result import DayRow
 from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort
@@ -22,7 +22,7 @@ from unit_metrics.kernel.spans import TimeSpan
 _MIN_UNITS_PER_STEP: Final = 10
 """A step with fewer units gets no value, because its noise would only stretch the chart."""
 
-_RATES: Final[Mapping[str, ReadValues]] = {FALLBACK_RATE: units_with_fallback, FAILURE_RATE: failed_requests}
+_RATES: Final[Mapping[str, ReadValues]] = {FALLBACK_RATE: fallback_requests, FAILURE_RATE: failed_requests}
 
 _CALLS_BY_STEP: Final = """
     SELECT variation, epoch_us(event_time) // $step, count(*)

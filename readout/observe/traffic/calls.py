@@ -24,11 +24,6 @@ from unit_metrics.history.call_reports import RouteReport
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
 
-def units_with_fallback(group: UnitGroup) -> GroupValues:
-    """Return 1 for each unit that had a fallback, and 0 for the other units with requests."""
-    return GroupValues(group["requests"] > 0, group["fallback"], group["fallback"].astype(float))
-
-
 def requests_with(group: UnitGroup, counted: str, among: str = "requests") -> GroupValues:
     """Return the share of each unit's requests that the column `counted` counts, such as `failures`.
 
@@ -39,8 +34,11 @@ def requests_with(group: UnitGroup, counted: str, among: str = "requests") -> Gr
 
 
 failed_requests: Final = partial(requests_with, counted="failures")
+fallback_requests: Final = partial(requests_with, counted="fallbacks")
 _unanswered_requests: Final = partial(requests_with, counted="unanswered")
-_fallback_requests: Final = partial(requests_with, counted="fallbacks")
+_reported_fallbacks: Final = partial(requests_with, counted="reported_fallbacks")
+"""Leaves out the requests with route drift, which has objections of its own."""
+_drifted_requests: Final = partial(requests_with, counted="drifted_requests")
 _unusable_answers: Final = partial(requests_with, counted="unusable_answers", among="reported_answers")
 
 
@@ -72,7 +70,7 @@ def read_calls(
     routes = _read_route_shares(cohort, cohort.weights)
 
     rates: dict[str, ReadValues] = {
-        "reported_fallback": partial(_reported_fallbacks, read_fallbacks=units_with_fallback),
+        "reported_fallback": _reported_fallbacks,
         "failure": failed_requests,
         "unanswered": _unanswered_requests,
     }
@@ -80,16 +78,17 @@ def read_calls(
         name: MetricSampler(cohort, values, weights=cohort.weights.of_requesting_units).pair().candidate
         for name, values in rates.items()
     }
-    fallbacks = MetricSampler(cohort, units_with_fallback, weights=EQUAL_WEIGHTS.of_units).pair()  # as the checks count
+    fallbacks = MetricSampler(cohort, fallback_requests, weights=EQUAL_WEIGHTS.of_units).pair()  # as the checks count
     rate_samples |= {"fallback": fallbacks.candidate, "control_fallback": fallbacks.control}
+    drifted = MetricSampler(cohort, _drifted_requests, weights=EQUAL_WEIGHTS.of_units).pair()
+    rate_samples["control_drift"] = drifted.control
     unanswered = MetricSampler(cohort, _unanswered_requests)
     recent_unanswered = {
         scope: MetricSampler(units, _unanswered_requests).pair() for scope, units in concurrent.items()
     }
     recent_unusable = {scope: MetricSampler(units, _unusable_answers).pair() for scope, units in concurrent.items()}
 
-    reported_fallbacks = partial(_reported_fallbacks, read_fallbacks=_fallback_requests)
-    latest_fallbacks = MetricSampler(latest, reported_fallbacks, weights=EQUAL_WEIGHTS.of_units).pair()
+    latest_fallbacks = MetricSampler(latest, _reported_fallbacks, weights=EQUAL_WEIGHTS.of_units).pair()
     rate_samples["control_latest_fallback"] = latest_fallbacks.control
     is_running = partial(population.history.is_running, phase=population.phase, burst=cohort.burst)
     return RequestStats(
@@ -169,12 +168,6 @@ def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
     return max(population.horizon.watermark - used.until, 0) // DAY if used else 0
 
 
-def _reported_fallbacks(group: UnitGroup, read_fallbacks: ReadValues) -> GroupValues:
-    """Count no fallbacks for units with route drift, which has objections of its own."""
-    values = read_fallbacks(group)
-    return replace(values, total=values.total * ~group["route_drift"])
-
-
 def _count_calls(group: UnitGroup) -> _CallCounts:
     answers_by_fault = {fault: int(group[f"{fault}_answers"].sum()) for fault in ANSWER_FAULTS}
     totals = {name: int(group[name].sum()) for name in ("attempts", "retried_attempts", "requests", "guessed_requests")}
@@ -188,8 +181,8 @@ def _guessed_share(counts: ControlAndCandidate[_CallCounts]) -> float:
 
 
 def _sum_route_shares(group: UnitGroup, control: str, window: MetricWindow, weights: UnitWeights) -> _RouteShares:
-    """Return the route shares of a block's units. If a unit has route drift, none of its calls ran its own route."""
-    own_route = np.where(group["route_drift"], np.uint8(0), group.route_percentages(group.variation, window))
+    """Return the route shares of a block's units. A request with route drift did not run its own route."""
+    own_route = group.route_percentages(group.variation, window, without_drift=True)
     unit_weights = weights.of_requesting_units(group)
     return _RouteShares(
         own=PercentageSums.of(own_route, unit_weights),

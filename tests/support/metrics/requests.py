@@ -37,10 +37,16 @@ class Request:
     """Of the last attempt, in seconds."""
     attempts: int = 0
     ending: str = "usable"
-    fallback: bool = False
+    reports_fallback: bool = False
+    has_planned_answer: bool = False
+    ends_on_other_model: bool = False
     latency: float | None = None
     cost: float | None = None
     reports_faults: bool = False
+
+    @property
+    def fallback(self):
+        return self.reports_fallback or (self.ends_on_other_model and not self.has_planned_answer)
 
     @property
     def unanswered(self):
@@ -140,12 +146,15 @@ class DrawnRequests:
         began = rng.randrange(10, 900)
         key = rng.choice(["traceId", "userRequestId"])
         suffix = rng.choice([None, ".call", f"#{self.call_event}"])
+        other_models = []
         for delay, seconds, ending in attempts:
             request.start, request.ending, request.reports_faults = began + delay, ending, ending == "usable"
             call = suffix and str(next(self._ids))
             self._expose(request, {key: "shared", "eventId": call})
             self._measure(request, seconds, call and call + suffix)
+            other_models.append(request.ends_on_other_model)
 
+        request.ends_on_other_model = other_models[final]
         delay, _, request.ending = attempts[final]
         request.start, request.attempts = began + delay, len(attempts)
         request.reports_faults = request.ending == "usable"
@@ -158,7 +167,10 @@ class DrawnRequests:
             fields |= self.rng.choice(
                 [{"fallbackUsed": True}, {"modelRoute": MODELS["third"]}, {"modelRoute": "llama"}]
             )
-            request.fallback |= "fallbackUsed" in fields or not request.unanswered
+        is_answer = not request.unanswered and "fallbackUsed" not in fields
+        request.reports_fallback |= "fallbackUsed" in fields
+        request.has_planned_answer |= is_answer and "modelRoute" not in fields
+        request.ends_on_other_model = is_answer and "modelRoute" in fields
         self._events.append(("exposures", request.start, request.unit, request.variation, fields))
 
     def _measure(self, request, seconds, event_id):

@@ -94,7 +94,7 @@ class Play:
             "retrievalProfile": "r",
             "fallbackUsed": False,
         }
-        self.send("exposures", day, unit, variation, event="answer", assignmentUnit="user", **(route | ran))
+        self.send("exposures", day, unit, variation, **({"event": "answer", "assignmentUnit": "user"} | route | ran))
 
     def call(self, day, unit, variation, rate=0.6, cost=1.0, *, ran=None, **values):
         """Publish a call, and a minute later its outcome, which is solved with the chance `rate`."""
