@@ -247,6 +247,8 @@ def _reading(metric: Metric, outcome: AuditedEvent) -> float | None:
     if metric.field is None:
         return 1.0
     number = find_number(outcome.values, metric.field)
+    if metric.reads_cost and number is not None and number < 0:
+        return None
     is_left_out = number is None and find_number(outcome.values, UNREADABLE_PREFIX + metric.field) is None
     return metric.default if is_left_out else number
 

@@ -24,7 +24,7 @@ def known_hours(links=(), unpaired=(), changed=None):
         if part is not Part.UNPAIRED or hour in unpaired
     ]
     rows = [(hour, kind, other // 24, 1 << other % 24, total, False) for hour, kind, other, total in links]
-    return KnownHours(np.array(sums, SUM), np.array(rows, LINK), {}, {}, [], {})
+    return KnownHours(np.array(sums, SUM), np.array(rows, LINK), {}, [], {}, [], {})
 
 
 def due_hours(table, before, after):

@@ -219,3 +219,14 @@ def test_a_filter_on_false_is_reported_if_the_field_is_only_ever_true():
     sent = [one.with_body(cached=True) if number % 6 == 1 else one for number, one in enumerate(sent)]
     [seen] = details_of("metrics_without_values", sent, flag)
     assert seen.endswith("write cached: [0, null] in the where of the metric latency")
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_said"), [({"timestamp": ...}, True), ({}, False), ({"timestamp": ..., "eventId": "a"}, False)]
+)
+def test_outcomes_that_may_have_been_sent_again_are_counted(fields, is_said):
+    sent = calls(lambda *_: {})
+    for at in (BEGIN + 700 * SECOND, BEGIN + 900 * SECOND):
+        batch = (event("outcome", "route", f"u{user}", "control", at, event="paid", amount=10) for user in range(7))
+        sent += [one.with_body(**fields) for one in batch]
+    assert any("7 outcomes without an eventId" in text for text in report_on(sent).texts_of(NotChecked)) == is_said
