@@ -5,10 +5,18 @@ from datetime import timedelta
 
 import pytest
 
-from contracts.metrics.intervals import ControlAndCandidate
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from readout.decide.checks import grade_evidence, refused_unequally
 from readout.decide.readout import readout
-from readout.observed import EMPTY_SAMPLE, ObservedSignal, RecordLosses, RequestStats, SegmentSamples, SourceCoverage
+from readout.observed import (
+    EMPTY_SAMPLE,
+    MetricSample,
+    ObservedSignal,
+    RecordLosses,
+    RequestStats,
+    SegmentSamples,
+    SourceCoverage,
+)
 from readout.show import metric_words
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_candidate, with_metric
@@ -234,8 +242,8 @@ def test_a_candidate_that_ran_at_other_times_shows_its_own_value_of_control():
 
 
 def test_route_drift_in_control_prevents_a_win():
-    observed = in_state("ab", BETTER)
-    assert rules(replace(observed, marks={"route_drift": {"control": 90_000}})) == [("route", None)]
+    drifted = MetricSample(SummaryStats(100_000, 0.9, 0.09), 100_000, 100_000, 1)
+    assert rules(in_state("ab", BETTER, calls=RequestStats(rates={"control_drift": drifted}))) == [("route", None)]
 
 
 def test_a_dropped_candidate_keeps_its_result_but_is_left_out_of_the_headline():

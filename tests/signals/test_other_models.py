@@ -48,6 +48,7 @@ def test_an_unreported_fallback_raises_a_signal_whose_query_reproduces_its_count
         create_kernel_functions(connection, [contract])
         as_records = f"""* REPLACE ('{contract.flag_key}' AS flag_key, map_entries("values") AS "values")"""
         connection.from_arrow(exposures).select(f"{as_records}, hash(event_time) AS copy").create_view("records")
+        connection.execute("CREATE VIEW bills AS FROM records LIMIT 0")
         [(_, units, share)] = connection.sql(detectors_of(contract)[0].query(signal)).fetchall()
     assert round(units * share) == signal.evidence.numbers["affected"]
 

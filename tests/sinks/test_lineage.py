@@ -168,5 +168,5 @@ def test_the_error_for_a_damaged_lake_file_says_where_to_find_its_id(storage: St
 
 def test_a_lake_with_a_later_schema_version_is_an_error(storage: Storage) -> None:
     storage.create_once(LAKE_FILE, b'{"lake_id": "x", "schema_version": 99}')
-    with pytest.raises(LakeError, match="schema version 99, this software reads up to 11; upgrade it"):
+    with pytest.raises(LakeError, match="schema version 99, this software reads up to 12; upgrade it"):
         read_lake_id(storage)

@@ -127,7 +127,7 @@ def test_other_json_is_refused_as_a_manifest(text: str) -> None:
 
 def test_a_later_schema_version_is_an_error() -> None:
     later = manifest(schema_version=SCHEMA_VERSION + 1).to_bytes()
-    with pytest.raises(LakeError, match=r"m\.json has schema version 12, this software reads up to 11; upgrade it"):
+    with pytest.raises(LakeError, match=r"m\.json has schema version 13, this software reads up to 12; upgrade it"):
         Manifest.from_bytes(later, "m.json")
 
 

@@ -31,7 +31,8 @@ def winner_events(times, units, latency, cost):
     for kind, value in {"exposure": exposure("u", 12, WINNER), "outcome": call_outcome("u", 12)}.items():
         example = DETECTOR.observe(pa.table(decoder.decode(kind, kind, [arrived(0, value)], NOON).events))
         rows = example.at(np.zeros(len(times), int))
-        parts.append(replace(rows, time=times, arrival=times, unit=units, call_id=np.arange(1, len(times) + 1)))
+        ids = np.arange(1, len(times) + 1)
+        parts.append(replace(rows, time=times, arrival=times, unit=units, call_id=ids, copy=rows.copy + ids))
 
     exposures, outcomes = parts
     ones = np.ones(len(times))
