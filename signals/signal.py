@@ -94,6 +94,9 @@ class Signal(_Part):
         alias="incident_id",  # the same name as in readouts and backtests
         description="Shared by a variation's signals that are less than an hour apart. Absent up to version 0.8.0.",
     )
+    lake_id: str | None = Field(
+        None, description="The lake whose worker has published it, as in lake.json. Absent up to version 0.15.0."
+    )
     flag_key: str
     experiment_key: str | None = None
     owner: str | None = Field(None, description="The flag's owner when the rule fired. Absent up to version 0.11.0.")

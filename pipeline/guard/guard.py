@@ -31,6 +31,7 @@ class Guard:
         storage: Storage,
         clock: Clock,
         *,
+        lake_id: str,
         on_signal: Callable[[Signal], None],
         relay_backlog: Callable[[], int],
         topics: Callable[[], Mapping[str, TopicOffsets]],
@@ -40,7 +41,7 @@ class Guard:
         """Connect the parts. A batch run looks for no outage, and evaluates the rules as for a backfill."""
         self._clock = clock
         self._is_batch = is_batch
-        self.signals = SignalPublisher(settings, SignalStore(storage), clock, on_signal, standby)
+        self.signals = SignalPublisher(settings, SignalStore(storage), clock, on_signal, standby, lake_id=lake_id)
         self.values = ValueWatch(self.signals)
         self.rules = RuleScheduler(
             settings, storage, clock, self.signals, is_backfill=is_batch, relay_backlog=relay_backlog, topics=topics

@@ -52,13 +52,15 @@ class _PendingIssue(NamedTuple):
 class SignalPublisher:
     """Publishes the signals of one worker. Any thread may give it events and signals."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - what the worker provides, one argument each
         self,
         settings: Settings,
         store: SignalStore,
         clock: Clock,
         on_change: Callable[[Signal], None] = lambda _: None,
         standby: StandbyProducer | None = None,
+        *,
+        lake_id: str | None = None,
     ) -> None:
         """`on_change` is called whenever a signal changes, and with every known signal at each periodic check."""
         self.store = store
@@ -66,6 +68,7 @@ class SignalPublisher:
         self._clock = clock
         self._on_change = on_change
         self._standby = standby
+        self._lake_id = lake_id
         self._contracts: Sequence[Contract] = ()
         self._lake_job = BackgroundJob(_SAVE)
         self._kafka_job = BackgroundJob("publish rollback signals")
@@ -230,7 +233,8 @@ class SignalPublisher:
         with self._lock:
             if self._is_published(signal):
                 return False
-            self._queue[_message_key(signal)] = self.store.with_incident_id(signal)
+            message = self.store.with_incident_id(signal).model_copy(update={"lake_id": self._lake_id})
+            self._queue[_message_key(signal)] = message
             return True
 
     def _send(self) -> None:

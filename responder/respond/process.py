@@ -75,7 +75,7 @@ class ResponderProcess:
         storage = world.storage
         self.clock = world.clock
         self.notifier = world.notifier
-        self.signals = SignalFeed(world.open_reader(), settings.signals_topic, world.publish)
+        self.signals = SignalFeed(settings, storage, world.open_reader(), world.publish)
         self.health = HealthReader(storage)
         self.readouts = ReadoutSchedule(
             settings,

@@ -4,17 +4,24 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from pydantic import ValidationError
 
 from contracts.durations import MINUTE, Instant
+from contracts.errors import EvidenceError
+from contracts.text.one_line import safe_text
+from operations.lake_deadline import CallDeadline
 from operations.publishing import ANY_PARTITION
 from responder.rollbacks.state import STOP_RULE, Rollback, stop_payload
 from runtime.kafka.producer import OutgoingRecord, deliver
 from runtime.kafka.topic_reader import TopicReader, TopicTail
 from runtime.settings import Settings
 from signals.signal import Signal
+from sinks.committing.lineage import read_lake_id
+from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
 
@@ -22,11 +29,52 @@ _LOOK_BACK: Final = 100_000  # how many past records of each partition are read 
 _ACK_TIMEOUT_S: Final = 10
 
 
+class SignalFilter:
+    """Drops the signals of other lakes, such as staging's, which may share the topic and the flag keys.
+
+    The lakes' IDs decide. If an earlier version has published the signal, or our lake has not answered since the start,
+    the topics of the signal's evidence decide. A signal without these counts as ours, so that no rollback is lost.
+    """
+
+    def __init__(self, settings: Settings, storage: Storage) -> None:
+        self._settings = settings
+        self._read_lake_id = partial(CallDeadline().call, partial(read_lake_id, storage))
+        self._logged: set[str] = set()
+        self.lake_id: str | None = None
+
+    def keep_own(self, signals: list[Signal]) -> list[Signal]:
+        """Return the signals of our lake, and log each other origin once."""
+        if self.lake_id is None or any(map(self._other_origin, signals)):  # a new lake may have replaced ours
+            with suppress(EvidenceError):
+                self.lake_id = self._read_lake_id()
+
+        for origin in {*map(self._other_origin, signals)} - {"", *self._logged}:
+            self._logged.add(origin)
+            log.warning(
+                "ignoring the signals of %s in %s; if they are this responder's, give it the workers' settings, "
+                "and otherwise give each lake its own EVIDENCE_SIGNALS_TOPIC",
+                safe_text(origin),
+                self._settings.signals_topic,
+            )
+        return [signal for signal in signals if not self._other_origin(signal)]
+
+    def _other_origin(self, signal: Signal) -> str:
+        """Describe where a signal comes from; return an empty string if it is ours."""
+        if signal.lake_id and self.lake_id:
+            return "" if signal.lake_id == self.lake_id else f"another lake ({signal.lake_id})"
+
+        topics = {offsets.topic for offsets in signal.evidence.offsets}
+        return "another lake's topics" if topics and topics.isdisjoint(self._settings.topics) else ""
+
+
 class SignalFeed:
     """One thread calls `read`, and another takes the signals. So an outage of Kafka delays no stop and no retry."""
 
-    def __init__(self, reader: TopicReader, topic: str, publish: Callable[[Signal], None]) -> None:
-        self._tail = TopicTail(reader, topic, _LOOK_BACK)
+    def __init__(
+        self, settings: Settings, storage: Storage, reader: TopicReader, publish: Callable[[Signal], None]
+    ) -> None:
+        self._tail = TopicTail(reader, settings.signals_topic, _LOOK_BACK)
+        self._filter = SignalFilter(settings, storage)
         self._publish = publish
         self._batches = deque[list[Signal]]()
         self._copied_at: dict[tuple[str, int], int] = {}
@@ -39,13 +87,15 @@ class SignalFeed:
     def read(self, now: Instant) -> None:
         """Read the new records, which report that a signal has begun or ended. Raises KafkaError."""
         self.attempted_at = now
-        signals = []
+        published = []
         for record in (record for _, records in self._tail.read() for record in records):
             try:
-                signal = Signal.model_validate_json(record.value or b"", extra="ignore")
+                published.append(Signal.model_validate_json(record.value or b"", extra="ignore"))
             except ValidationError:
                 log.warning("skipped the record at offset %d: it is not a rollback signal", record.offset)
-                continue
+
+        signals = []
+        for signal in self._filter.keep_own(published):
             if signal.rule == STOP_RULE and signal.ended:
                 self.stopped_at[signal.flag_key] = max(signal.time, self.stopped_at.get(signal.flag_key, 0))
             else:
@@ -81,6 +131,7 @@ class SignalFeed:
                 self._copied_at[stop.flag_key, time] = now
                 fields = {
                     "id": f"stop-{time}",
+                    "lake_id": self._filter.lake_id,
                     "ended": time,
                     "severity": "warning",
                     "summary": "A release was stopped",

@@ -11,6 +11,7 @@ from pipeline.guard.signal_publisher import SignalPublisher
 from pipeline.validate.decoder import BatchDecoder
 from runtime.clock import Clock
 from signals.store import SignalStore
+from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 from tests.support.deployment.deployment import Deployment, exposure, guardrail
 from tests.support.lake.memory_storage import MemoryStorage
@@ -28,7 +29,9 @@ def test_a_severe_issue_is_published_at_once(embedded: str, deploy: Callable[...
         worker.until(lambda: [*deployment.signals()], "a signal")
     [signal] = deployment.signals()
     assert (signal.flag_key, signal.rule, signal.variation) == ("route", "toxic", "control")
-    assert SignalStore(open_storage(deployment.settings.lake)).all() == [signal]
+    storage = open_storage(deployment.settings.lake)
+    assert signal.lake_id == read_lake_id(storage)
+    assert SignalStore(storage).all() == [signal.model_copy(update={"lake_id": None})]
 
 
 def test_a_severe_issue_is_published_before_its_checkpoint(embedded: str, deploy: Callable[..., Deployment]) -> None:
