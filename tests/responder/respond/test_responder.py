@@ -10,8 +10,11 @@ from evidence_client import Assignment, Evidence, MemoryPublisher
 from operations.demo.broker import free_port
 from responder.flag_services import flag_service
 from responder.respond.metrics import RESPONDER_METRICS, ResponderHealth
+from responder.rollbacks.state import STOP_RULE
 from runtime.monitor import ProcessMonitor
 from signals.responses import RollbackReader
+from signals.signal import OffsetRange
+from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
 from tests.support.flag_services.apis import growthbook, webhook
 from tests.support.lake.memory_storage import MemoryStorage
@@ -268,3 +271,52 @@ def test_only_edits_by_others_count_as_a_restart_of_the_flag(scene):
         feature["dateUpdated"] = format_time(scene.now)
         scene.signal(id="third", flag_key="a/b", variation="third", time=harmed_at)
         assert scene.after(0.2) == ["needs_action"]
+
+
+OF_OTHER_TOPICS = SIGNAL.with_evidence(offsets=(OffsetRange(topic="staging", partition=0, first=1, last=1),)).evidence
+
+
+def test_the_signals_of_another_lake_are_ignored_and_logged_once(scene, caplog):
+    for number in range(2):
+        scene.signal(id=f"drill {number}", lake_id="staging")
+        assert scene.after(0.5) == []
+    assert caplog.text.count("ignoring the signals of another lake (staging)") == 1
+
+    scene.signal(lake_id="lake")
+    assert scene.after(0.5, "candidate") == ["changed"]
+
+
+@pytest.mark.parametrize(
+    ("has_lake", "fields", "statuses"),
+    [
+        (True, {}, ["changed"]),  # of an earlier version
+        (True, {"evidence": OF_OTHER_TOPICS}, []),
+        (True, {"lake_id": "lake", "evidence": OF_OTHER_TOPICS}, ["changed"]),  # from before a change of topics
+        (False, {"lake_id": "lake"}, ["changed"]),
+        (False, {"lake_id": "lake", "evidence": SIGNAL.with_evidence(offsets=()).evidence}, ["changed"]),
+        (False, {"lake_id": "staging", "evidence": OF_OTHER_TOPICS}, []),
+    ],
+)
+def test_the_topics_of_a_signal_decide_unless_both_lakes_are_known(scene, has_lake, fields, statuses):
+    scene.start(storage=None if has_lake else MemoryStorage())
+    scene.signal(**fields)
+    assert scene.after(0.5, "candidate") == statuses
+
+
+def test_a_responder_remembers_its_lake_during_an_outage_and_follows_a_new_lake(scene):
+    storage = open_storage(scene.settings.lake)
+    scene.after(0.1)
+    storage.delete("lake.json")
+    scene.signal(id="drill", lake_id="staging")
+    assert scene.after(0.5) == []
+
+    open_lake(storage, lambda: "new")
+    scene.signal(lake_id="new")
+    assert scene.after(0.5, "candidate") == ["changed"]
+
+
+def test_the_stop_of_another_lake_is_not_missed_in_ours(scene):
+    for lake_id, flags in (("staging", []), ("lake", ["route"])):
+        scene.signal(lake_id=lake_id, rule=STOP_RULE, ended=scene.now)
+        scene.after(0.1)
+        assert [*scene.process.signals.stopped_at] == flags
