@@ -20,7 +20,7 @@ def serve(  # noqa: PLR0913, PLR0917 - the options of one command
         bool, typer.Option("--require-password", help="Do not start without EVIDENCE_SERVE_PASSWORD.")
     ] = False,
     no_login: Annotated[
-        bool, typer.Option("--no-login", help="Allow an address other than loopback without a login.")
+        bool, typer.Option("--no-login", help="Allow any address and host name without a login.")
     ] = False,
     refresh: Annotated[
         int, typer.Option(min=1, metavar="SECONDS", help="How often an open readout is recomputed.")
@@ -39,6 +39,5 @@ def serve(  # noqa: PLR0913, PLR0917 - the options of one command
     if not no_login:
         server.require_login(settings, host)
     configure(settings)
-    asyncio.run(
-        server.serve(server.serving(settings, host, port, prefix, refresh), on_start=partial(print, flush=True))
-    )
+    site = server.serving(settings, host, port, prefix, refresh, no_login=no_login)
+    asyncio.run(server.serve(site, on_start=partial(print, flush=True)))

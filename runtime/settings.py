@@ -178,6 +178,9 @@ class Settings(BaseModel):
     serve_user_header: Annotated[str, Field(pattern=r"^[A-Za-z0-9-]+$")] | None = _setting(
         None, "Header in which a login proxy names the user; `evidence serve` rejects requests without it"
     )
+    serve_hosts: Annotated[str, Field(pattern=r"^[\w.-]+(, *[\w.-]+)*$")] | None = _setting(
+        None, "Host names under which the pages are served besides loopback names, as name,name"
+    )
 
     web_host: str = _setting("127.0.0.1", "Address of the worker's web server", min_length=1)
     web_port: int = _setting(
@@ -274,6 +277,11 @@ class Settings(BaseModel):
                     f"before its fact windows have closed; shorten them, or set at least {-(-needed // DAY)}d"
                 )
         return None
+
+    @property
+    def forgotten_topic(self) -> str:
+        """The topic to which `evidence forget` copies its tombstones."""
+        return f"{self.exposures_topic}.forgotten"
 
     @property
     def topics(self) -> tuple[str, str, str]:

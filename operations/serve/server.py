@@ -14,6 +14,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from http import HTTPStatus
 from ipaddress import ip_address
 from typing import Final
+from urllib.parse import urlsplit
 
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
@@ -61,16 +62,21 @@ async def serve(site: AbstractAsyncContextManager[str], on_start: Callable[[str]
 
 
 @asynccontextmanager
-async def serving(
-    settings: Settings, host: str, port: int, prefix: str = "", fresh_s: float | None = None
+async def serving(  # noqa: PLR0913 - the options of the command
+    settings: Settings, host: str, port: int, prefix: str = "", fresh_s: float | None = None, *, no_login: bool = False
 ) -> AsyncIterator[str]:
-    """Serve during the block, and yield the address of the overview. Raises SettingsError."""
+    """Serve during the block, and yield the address of the overview. Raises SettingsError.
+
+    With a login or `no_login`, a proxy may pass on any host name, unless the settings list the names.
+    """
     prefix = f"/{prefix.strip('/')}".rstrip("/")
     if not _PREFIX.fullmatch(prefix):
         raise SettingsError(f"--prefix {prefix} is not a plain path; write it like /evidence")
 
     site = SiteContent(settings, fresh_s)
     app = web.Application(middlewares=[_log_request, _authentication(settings)])
+    if settings.serve_hosts or not (no_login or _has_login(settings)):
+        app.middlewares.append(_host_check({host, *(settings.serve_hosts or "").replace(",", " ").split()}))
     app.on_response_prepare.append(_add_headers)
     SiteRoutes(site, prefix).add_to(app)
     server = HttpServer(app, max_connections=MAX_CONNECTIONS, timeout_s=_CLIENT_TIMEOUT_S)
@@ -91,7 +97,7 @@ async def serving(
 
 def require_login(settings: Settings, host: str) -> None:
     """Raise SettingsError if other hosts could read the pages without a login."""
-    if settings.serve_password or settings.serve_user_header:
+    if _has_login(settings):
         return
     try:
         addresses = socket.getaddrinfo(host or None, 0, flags=socket.AI_PASSIVE)
@@ -102,6 +108,33 @@ def require_login(settings: Settings, host: str) -> None:
             f"anyone who can reach {host or 'this machine'} could read the records of individual units; set "
             "EVIDENCE_SERVE_PASSWORD, or EVIDENCE_SERVE_USER_HEADER behind a login proxy, or pass --no-login"
         )
+
+
+def _has_login(settings: Settings) -> bool:
+    return bool(settings.serve_password or settings.serve_user_header)
+
+
+def _host_check(names: set[str]) -> Middleware:
+    """Return a middleware that accepts only loopback names and these host names. `/healthz` is exempt.
+
+    Otherwise any website could point its own name at this machine, and read the pages (DNS rebinding).
+    """
+    allowed = {"localhost", *(name.lower().removesuffix(".") for name in names)}
+
+    def is_allowed(host_header: str) -> bool:
+        try:
+            name = (urlsplit(f"//{host_header}").hostname or "").removesuffix(".")
+            return name in allowed or name.endswith(".localhost") or ip_address(name).is_loopback
+        except ValueError:
+            return False
+
+    @web.middleware
+    async def check_host(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if request.match_info.handler is not health and not is_allowed(request.host):
+            raise web.HTTPForbidden(text="This host name is not served; add it to EVIDENCE_SERVE_HOSTS.\n")
+        return await handler(request)
+
+    return check_host
 
 
 def _authentication(settings: Settings) -> Middleware:

@@ -25,13 +25,13 @@ class Answer(NamedTuple):
 
 
 @contextmanager
-def served(lake: Path, prefix: str = "", **settings: str) -> Iterator[str]:
+def served(lake: Path, prefix: str = "", *, no_login: bool = False, **settings: str) -> Iterator[str]:
     """Serve a lake on a free port of the loopback address; yield the address of the overview."""
     started = Future[str]()
     stop = Event()
 
     async def run() -> None:
-        async with serving(Settings(lake=lake, **settings), "127.0.0.1", 0, prefix) as address:
+        async with serving(Settings(lake=lake, **settings), "127.0.0.1", 0, prefix, no_login=no_login) as address:
             started.set_result(address)
             await asyncio.to_thread(stop.wait)
 

@@ -80,6 +80,25 @@ def test_every_path_but_the_health_check_needs_the_password(lake: Path) -> None:
         assert get(address + "healthz").status == 200
 
 
+@pytest.mark.parametrize(
+    ("options", "others"),
+    [
+        ({}, []),
+        ({"serve_hosts": "a.example, Proxy.example"}, ["proxy.example"]),
+        ({"serve_hosts": "proxy.example", "no_login": True}, ["proxy.example"]),
+        ({"no_login": True}, ["proxy.example", "localhost.example", "127.0.0.1.example:80", "["]),
+        ({"serve_password": "p"}, ["proxy.example", "localhost.example", "127.0.0.1.example:80", "["]),
+    ],
+)
+def test_without_a_login_only_loopback_names_and_given_names_are_served(lake: Path, options, others) -> None:
+    loopback = ["localhost:8080", "LOCALHOST.", "pages.localhost", "127.0.0.2", "[::1]:8080"]
+    names = [*loopback, "proxy.example", "localhost.example", "127.0.0.1.example:80", "["]
+    with served(lake, **options) as address:
+        statuses = {name: get(address + "docs/", {"Host": name, **login("p")}).status for name in names}
+        assert get(address + "healthz", {"Host": "probe.example"}).status == 200
+    assert statuses == dict.fromkeys(names, 403) | dict.fromkeys([*loopback, *others], 200)
+
+
 def test_requests_that_lack_the_header_of_the_login_proxy_are_refused(lake: Path) -> None:
     with served(lake, serve_user_header="X-Forwarded-User") as address:
         assert get(address).status == 403
