@@ -1,5 +1,6 @@
 """Lets a query of the lake read the exported tables by name."""
 
+from collections.abc import Sequence
 from typing import Final
 
 import duckdb
@@ -20,27 +21,34 @@ TABLE_NAMES: Final = frozenset(spec.name for spec in TABLES)
 _PROTOCOL: Final = "exported"  # DuckDB has one file system for each protocol, and the lake's may be of another bucket
 
 
-def create_table_view(connection: duckdb.DuckDBPyConnection, lake: str, name: str, now: Instant) -> str:
-    """Create a view of an exported table, and return a sentence on where it is, and how old. Raises EvidenceError."""
-    export, paths = _find_table(lake, name, now)
+def create_table_views(
+    connection: duckdb.DuckDBPyConnection, lake: str, names: Sequence[str], now: Instant
+) -> list[str]:
+    """Create or replace views of tables of one export. Return for each where it is, and how old.
+
+    Raises EvidenceError.
+    """
+    export, paths = _find_tables(lake, names, now)
     root = export.place
     if is_bucket(root):
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
         files = BucketFiles(root, protocol=_PROTOCOL)
         root = files.url
-        if not connection.filesystem_is_registered(_PROTOCOL):
-            connection.register_filesystem(files)
+        if connection.filesystem_is_registered(_PROTOCOL):  # it may be that of another export
+            connection.unregister_filesystem(_PROTOCOL)
+        connection.register_filesystem(files)
 
-    [spec] = (spec for spec in TABLES if spec.name == name)
-    sources = string_list(f"{root}/{path}" for path in paths)
-    options = f"union_by_name = true, hive_partitioning = {spec.is_daily}"
-    connection.execute(f"CREATE TEMP VIEW {name} AS FROM read_parquet({sources}, {options})")
-    return _describe(export, spec, now)
+    specs = [spec for spec in TABLES if spec.name in names]
+    for spec in specs:
+        sources = string_list(f"{root}/{path}" for path in paths[spec.name])
+        options = f"union_by_name = true, hive_partitioning = {spec.is_daily}"
+        connection.execute(f"CREATE OR REPLACE TEMP VIEW {spec.name} AS FROM read_parquet({sources}, {options})")
+    return [_describe(export, spec, now) for spec in specs]
 
 
-def _find_table(lake: str, name: str, now: Instant) -> tuple[TablesExport, list[str]]:
-    """Return the most recent export that has the table here, and the table's files. Those of all flags come first.
+def _find_tables(lake: str, names: Sequence[str], now: Instant) -> tuple[TablesExport, dict[str, list[str]]]:
+    """Return the most recent export that has all the tables here, and their files. Exports of all flags come first.
 
     The lake also knows exports that were deleted since, or written to the disk of another machine.
     """
@@ -48,20 +56,22 @@ def _find_table(lake: str, name: str, now: Instant) -> tuple[TablesExport, list[
     exports = [export for export in read_exports(storage) if isinstance(export, TablesExport)]
     if not exports:
         raise EvidenceError(
-            f"{name} is an exported table, and this lake has no export; run: evidence export tables --to DIR"
+            f"{names[0]} is an exported table, and this lake has no export; run: evidence export tables --to DIR"
         )
     exports.sort(key=lambda export: (not export.flags, export.current_through or 0, export.seen_at), reverse=True)
 
     for export in exports:
         destination = TableDestination(ExportDestination(export.place, lake), export.format, lambda: now, str)
         is_outdated = may_have_forgotten_id(storage, destination)  # before the listing, which may name replaced files
-        if (table := destination.claimed_table(name)) and (paths := table.paths()):
+        paths = {name: table.paths() if (table := destination.claimed_table(name)) else [] for name in names}
+        if all(paths.values()):
             if is_outdated:
                 fix = "try again after its next round" if export.is_running(now) else f"run: {export.command}"
                 raise EvidenceError(f"the export in {export.place} may still have a forgotten ID; {fix}")
             return export, paths
     best = exports[0]
-    raise EvidenceError(f"the export in {best.place} has no table {name} on this machine; run: {best.command}")
+    lacks = f"has no table {names[0]}" if len(names) == 1 else f"lacks one of the tables {', '.join(names)}"
+    raise EvidenceError(f"the export in {best.place} {lacks} on this machine; run: {best.command}")
 
 
 def _describe(export: TablesExport, spec: TableSpec, now: Instant) -> str:

@@ -132,11 +132,13 @@ def _run_once(  # noqa: PLR0913, PLR0917 - the options of `run_query`
 
 def _bind(connection: duckdb.DuckDBPyConnection, lake: str, sql: str, since: Instant) -> duckdb.DuckDBPyRelation:
     """Return the statement's result. A name that no view of the lake has may be that of an exported table."""
+    exported: list[str] = []
+    origins: list[str] = []
     while True:
         try:
-            return connection.sql(sql)
+            result = connection.sql(sql)
         except duckdb.CatalogException as error:
-            from export.views import TABLE_NAMES, create_table_view  # noqa: PLC0415 - loads the readout
+            from export.views import TABLE_NAMES, create_table_views  # noqa: PLC0415 - loads the readout
 
             missing = _MISSING_TABLE.search(str(error))
             name = missing[1].lower() if missing else ""
@@ -144,7 +146,12 @@ def _bind(connection: duckdb.DuckDBPyConnection, lake: str, sql: str, since: Ins
                 raise
             if since:
                 raise SettingsError(f"--since is for the lake's views; filter {name} with WHERE instead") from None
-            typer.echo(f"evidence: {safe_text(create_table_view(connection, lake, name, Clock().now()))}", err=True)
+            exported.append(name)
+            origins = create_table_views(connection, lake, exported, Clock().now())
+        else:
+            for origin in origins:
+                typer.echo(f"evidence: {safe_text(origin)}", err=True)
+            return result
 
 
 def _explain_no_rows(connection: duckdb.DuckDBPyConnection, settings: Settings) -> str:

@@ -147,3 +147,19 @@ def test_a_query_of_a_lake_in_a_bucket_reads_the_tables_beside_it(lake, bucket_l
     copy_lake(LocalStorage(lake), open_storage(bucket_lake))
     evidence(bucket_lake, "export", "tables", "--to", f"{bucket_lake}-tables", "--format", table_format)
     assert_queried(bucket_lake, f"{bucket_lake}-tables")
+
+
+@pytest.mark.parametrize("in_bucket", [False, pytest.param(True, marks=pytest.mark.nightly)])
+def test_a_query_reads_all_its_tables_from_one_export(lake, tmp_path, request, in_bucket):
+    place = tmp_path / "export"
+    if in_bucket:
+        place = request.getfixturevalue("bucket_lake")
+        copy_lake(LocalStorage(lake), open_storage(place))
+        lake = place
+    for name in ("whole", "newer"):
+        evidence(lake, "export", "tables", "--to", f"{place}-{name}")
+    newer = open_storage(f"{place}-newer")
+    newer.delete(*newer.list("units"))
+
+    assert f"{place}-newer" in evidence(lake, "query", "FROM requests").stderr
+    assert_queried(lake, f"{place}-whole")
