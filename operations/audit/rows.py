@@ -9,6 +9,7 @@ from typing import Any, Final, assert_never
 
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.durations import Duration, Instant
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
 from contracts.times import parse_time
@@ -284,9 +285,11 @@ def aggregate(metric: Metric, numbers: Sequence[float]) -> float:  # noqa: C901 
 
 
 def _is_dead_letter(event: AuditedEvent, reason: str, contract: Contract) -> bool:
-    """Return whether an unjoined event needs a person: not a replay, a correction, or one that may still count."""
+    """Return whether an unjoined event needs a person: no replay, correction or feedback, nor one that may count."""
     if reason == "late":
         return REPLAYED_HEADER not in dict(event.headers) and VERSION_MARKER not in event.values
+    if event.user_request_id and event.event not in {DEFAULT_CALL_EVENT, contract.call_event}:
+        return False
 
     longer_metrics = [metric for metric in contract.plain_metrics if metric.window_us > contract.window_us]
     counted_later = {(metric.reads, metric.event) for metric in longer_metrics}
