@@ -1,17 +1,17 @@
 """Suggests the `evidence dlq` commands that replay or dismiss a dead letter, and all letters with the same problem.
 
 A correction is suggested only if the worker's own validator accepts the corrected record, and if the variation's route
-is the one that the record says it ran.
+is the one that the record says it ran. A replay cannot be undone, so no correction makes a record look healthier.
 
 Letters with the same first fault may need different corrections. For example, all timestamps lack a zone, but only some
 records also have a wrong variation. So a command that corrects or hides such letters selects them with `--like`.
 """
 
+import math
 import shlex
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta, timezone
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -35,11 +35,20 @@ from runtime.settings import Settings
 
 _MAX_CORRECTIONS: Final = 4  # in one command
 _MAX_ALTERNATIVES: Final = 4
-_ZONE_STEP: Final = 15 * MINUTE
-_MAX_ZONE_OFFSET: Final = 14 * HOUR
+_FRACTIONAL_ZONES: Final = (-3.5, -2.5, 3.5, 4.5, 5.5, 5.75, 6.5, 9.5, 10.5)  # hours
+_ZONE_OFFSETS: Final = sorted(int(hours * HOUR) for hours in (*range(-12, 15), *_FRACTIONAL_ZONES))
 _PUBLISH_DELAY: Final = 2 * MINUTE
 
 _ASSIGNMENT_FIELDS: Final = ("variation=", "flagKey=", "experimentKey=")
+
+_HARM_FIELDS: Final = frozenset({"failed", "fallbackUsed", "confirmed"})
+"""The booleans that report harm. An unreadable value, such as "timeout", is taken for true, and never left out."""
+
+_MILD_SEVERITIES: Final = {
+    **dict.fromkeys(("debug", "information", "informational", "none", "notice"), "info"),
+    **dict.fromkeys(("low", "minor", "medium", "moderate", "warn"), "warning"),
+}
+"""Other systems' names for severities below `severe`. Any other name is taken for `severe`."""
 
 _REPLAY_FIRST: Final = {
     "unknown_flag": "If {flag} is a flag of its own, add its flag file, then",
@@ -152,7 +161,7 @@ class DeadLetterAdviser:
 
         if shaped.time is None:
             sent = _SentRecord(kind, shaped.fields, shaped.unit, letter.timestamp_us)
-            time_fixes = [_timestamp_fix(sent.text("timestamp"), letter.timestamp_us)]
+            time_fixes = _timestamp_fixes(sent.text("timestamp"), letter.timestamp_us)
         else:
             time_fixes = self._clock_fixes(letter, shaped.time)
 
@@ -229,7 +238,7 @@ class DeadLetterAdviser:
         value = sent.text(field_name)
 
         if field_name == "timestamp":
-            yield _timestamp_fix(value, sent.published_at)
+            yield from _timestamp_fixes(value, sent.published_at)
         elif not value and (sent_name := sent.find_misnamed_field(field_name)):
             yield _ReplayOption("--rename", f"{sent_name}={field_name}", f"{sent_name} is the {field_name}")
         elif choices := self._likely_values(field_name, value, sent):
@@ -257,8 +266,10 @@ class DeadLetterAdviser:
         elif field_name == "event":
             choices = _events_like(sent.fields, sent.kind, [contract] if contract else [*self.book])
         elif field_name == "severity":
-            choices = ["warning", "severe", "info"]
-        elif field_name == "value" and not value:  # Go and Protobuf leave out false and 0
+            choices = [_MILD_SEVERITIES.get(value.lower(), "severe")] if value else ["warning", "severe", "info"]
+        elif field_name in _HARM_FIELDS:
+            choices = ["true"]
+        elif field_name == "value" and "value" not in sent.fields:  # Go and Protobuf leave out false and 0
             choices = ["0"]
         return [choice for choice in choices if choice]
 
@@ -292,21 +303,27 @@ class _SentRecord(NamedTuple):
         return next(equal_to_key, None) or closest_name(name, custom_fields)
 
 
-def _timestamp_fix(value: str, published_at: Instant) -> _ReplayOption:
-    """Return the correction for an invalid timestamp: usually, to drop it and use the time of publication.
+def _timestamp_fixes(value: str, published_at: Instant) -> list[_ReplayOption]:
+    """Return the corrections for an invalid timestamp: a zone if it lacks one, and to use the time of publication.
 
-    If the timestamp only lacks its zone, and the event was published later than any zone explains, assume UTC instead.
-    For example, a delay of 2 hours and 1 minute looks like a time zone, but a delay of 20 hours does not.
+    The zone is the one in which the event happened as it was published. For example, 12:00 is in UTC+02:00 if it was
+    published at 10:01 UTC. If no zone fits, the event was published later, so that time is no substitute. The zone is
+    then the nearest to UTC in which the event is not in the future.
     """
-    with suppress(ValueError, OverflowError):
+    removal = _ReplayOption("--set", "timestamp=", "the events were published when they happened")
+    try:
         stated = datetime.fromisoformat(value)
-        delay = published_at - to_microseconds(stated.replace(tzinfo=UTC))
-        # Zones are multiples of 15 minutes apart. Allow 2 minutes either way for publishing.
-        is_near_zone_offset = (delay + _PUBLISH_DELAY) % _ZONE_STEP <= 2 * _PUBLISH_DELAY
-        is_explained_by_zone = delay <= _MAX_ZONE_OFFSET and is_near_zone_offset
-        if stated.tzinfo is None and delay > 0 and not is_explained_by_zone:
-            return _ReplayOption("--zone", "UTC", "the times are in UTC")
-    return _ReplayOption("--set", "timestamp=", "the events were published when they happened")
+        lead = to_microseconds(stated.replace(tzinfo=UTC)) - published_at
+    except (ValueError, OverflowError):
+        return [removal]
+    if stated.tzinfo or lead > _ZONE_OFFSETS[-1] + _PUBLISH_DELAY:
+        return [removal]
+
+    fitting = [offset for offset in _ZONE_OFFSETS if abs(offset - lead) <= _PUBLISH_DELAY]
+    offset = fitting[0] if fitting else max(math.ceil(lead / HOUR), 0) * HOUR
+    zone = str(timezone(timedelta(microseconds=offset)))
+    with_zone = _ReplayOption("--zone", zone, f"the times are in {zone}")
+    return [with_zone, removal] if fitting else [with_zone]
 
 
 def _variations_like(value: str, contract: Contract, sent: _SentRecord) -> list[str]:

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, tzinfo
 from difflib import get_close_matches
 from functools import cached_property
 from typing import Any, Final, Self
@@ -44,7 +44,7 @@ class RecordCorrection:
     book: ContractBook = NO_FLAGS
     renames: Mapping[str, str] = field(default_factory=dict)
     """Maps old field names to new names."""
-    zone: ZoneInfo | None = None
+    zone: tzinfo | None = None
     """The time zone of timestamps that name none."""
 
     @classmethod
@@ -83,7 +83,7 @@ class RecordCorrection:
     def as_json(self) -> dict[str, Any]:
         """Return the changes in the form that headers and the ledger store."""
         shift = {"shift": f"{self.shift / 1_000_000:+g}s"} if self.shift else {}
-        zone = self.zone.key if self.zone else None
+        zone = str(self.zone) if self.zone else None
         changes = {"rename": dict(self.renames), "set": dict(self.fields), "zone": zone}
         return {name: change for name, change in changes.items() if change} | shift
 
@@ -199,7 +199,7 @@ def _standard_fields(kind: Kind, event: Mapping[str, Any]) -> dict[str, Any]:
     return standardize(kind, event)[0]
 
 
-def _with_zone(event: Mapping[str, Any], zone: ZoneInfo) -> dict[str, str]:
+def _with_zone(event: Mapping[str, Any], zone: tzinfo) -> dict[str, str]:
     """Return `{field name: timestamp with the zone}` for a timestamp without a zone; otherwise an empty dict."""
     for name, value in event.items():
         with suppress(TypeError, ValueError):
@@ -208,11 +208,14 @@ def _with_zone(event: Mapping[str, Any], zone: ZoneInfo) -> dict[str, str]:
     return {}
 
 
-def _parse_zone(name: str | None) -> ZoneInfo | None:
+def _parse_zone(name: str | None) -> tzinfo | None:
     try:
+        if name and name.startswith(("UTC+", "UTC-")):
+            return datetime.strptime(name, "UTC%z").tzinfo
         return None if name is None else ZoneInfo(name)
     except (KeyError, OSError, ValueError):
-        raise SettingsError(f"--zone {str(name)[:80]!r} is not a time zone; write it as UTC or Europe/Berlin") from None
+        problem = f"--zone {str(name)[:80]!r} is not a time zone"
+        raise SettingsError(f"{problem}; write it as UTC, UTC+02:00 or Europe/Berlin") from None
 
 
 def _parse_shift(text: str) -> Duration:

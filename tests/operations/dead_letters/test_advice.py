@@ -90,3 +90,45 @@ def test_a_guardrail_event_whose_false_was_left_out_can_be_replayed():
 def test_a_slow_worker_is_suspected_if_the_kafka_timestamp_agrees_with_the_event(published_at, shifts):
     shown = letter(outcome("u1", 13), reason="future_timestamp", timestamp_us=published_at, failed_at_us=NOON)
     assert [advice.command.rpartition("--shift ")[2] for advice in ADVISER.advise(shown)] == shifts
+
+
+def suggestions(kind, value):
+    why = refusal(decode(kind, arrived(0, value), book=BOOK, now=NOON))
+    shown = letter(value, topic=f"{kind}s", reason=why.reason, details=why.details, flag="route", timestamp_us=NOON)
+    return [advice.command.partition(f"{shown.origin} ")[2] for advice in ADVISER.advise(shown)]
+
+
+CHECK = {"guardrail": "unsafe", "value": True, "severity": "severe"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "suggested"),
+    [
+        ("exposure", {"failed": "timeout"}, "--set failed=true"),
+        ("exposure", {"fallbackUsed": "gpt-4o-mini"}, "--set fallbackUsed=true"),
+        ("guardrail", CHECK | {"confirmed": "by ada"}, "--set confirmed=true"),
+        ("guardrail", CHECK | {"severity": "critical"}, "--set severity=severe"),
+        ("guardrail", CHECK | {"severity": 5}, "--set severity=severe"),
+        ("guardrail", CHECK | {"severity": "WARN"}, "--set severity=warning"),
+        ("guardrail", CHECK | {"value": None}, ""),
+    ],
+)
+def test_no_suggestion_makes_a_record_look_healthier(kind, fields, suggested):
+    build = exposure if kind == "exposure" else outcome
+    assert suggestions(kind, build("u", 12, **fields)) == [suggested]
+
+
+@pytest.mark.parametrize(
+    ("time", "suggested"),
+    [
+        ("07T11:59:58", ["--zone UTC", "--set timestamp="]),
+        ("07T13:59:58", ["--zone UTC+02:00", "--set timestamp="]),
+        ("07T17:30:00", ["--zone UTC+05:30", "--set timestamp="]),
+        ("07T07:00:00", ["--zone UTC-05:00", "--set timestamp="]),
+        ("07T13:40:00", ["--zone UTC+02:00"]),  # published 20 minutes later
+        ("01T12:00:00", ["--zone UTC"]),
+        ("09T12:00:00", ["--set timestamp="]),
+    ],
+)
+def test_a_time_without_a_zone_gets_a_zone_first(time, suggested):
+    assert suggestions("outcome", outcome("u", 12, timestamp=f"2026-06-{time}")) == suggested
