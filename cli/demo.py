@@ -11,7 +11,7 @@ from contracts.durations import Duration, parse_duration
 from contracts.errors import SettingsError
 from contracts.text.formatting import count_of
 from operations.demo.demo import run_demo
-from operations.demo.publish import run_traffic
+from operations.demo.publish import flags_with_real_events, run_traffic
 from operations.demo.traffic import HarmName
 from pipeline.flag_files.directory import read_flag_files
 from runtime.clock import Clock
@@ -36,22 +36,30 @@ def traffic(
     ] = "0s",
     seconds: Annotated[float, typer.Option(min=0, show_default=False, help="Stop after this many seconds.")] = math.inf,
 ) -> None:
-    """Publish synthetic events for all flags until stopped. Experiments are healthy unless you pass --harm."""
+    """Publish synthetic events for all flags until stopped. Experiments are healthy unless you pass --harm.
+
+    Their unit IDs begin with synthetic_. A flag that has real events gets none.
+    """
     settings = load()
-    contracts = read_flag_files(settings.flags).usable_contracts()
+    since_us = _parse_duration_option(since)
+    after_us = _parse_duration_option(after)
+    book = read_flag_files(settings.flags).usable_contracts()
+    real_flags = flags_with_real_events(settings, book)
+    contracts = [contract for contract in book if contract.flag_key not in real_flags]
+    if real_flags:
+        problem = (
+            f"no synthetic events for {', '.join(sorted(real_flags))}, since they would count beside real events; "
+            "copy the flag file with another key, or use other topics and another lake"
+        )
+        if not contracts:
+            raise SettingsError(problem)
+        typer.echo(f"evidence: {problem}", err=True)
+
     for contract in contracts:
         if contract.states and contract.state_at(Clock().now()) != "ab":
             problem = "its A/B test does not run today, so no readout counts this traffic"
             typer.echo(f"{contract.file}: {problem}; change the dates of its states", err=True)
-    sent = run_traffic(
-        settings,
-        contracts,
-        rate=rate,
-        since_us=_parse_duration_option(since),
-        seconds=seconds,
-        harm=harm,
-        after_us=_parse_duration_option(after),
-    )
+    sent = run_traffic(settings, contracts, rate=rate, since_us=since_us, seconds=seconds, harm=harm, after_us=after_us)
     print_result(f"{count_of(sent, 'event')} published")
 
 

@@ -8,13 +8,25 @@ import threading
 from collections.abc import Iterable, Iterator
 
 from contracts.durations import Duration
-from contracts.flags import Contract
+from contracts.flags import Contract, ContractBook
 from contracts.wire.columns import KINDS
-from operations.demo.traffic import HarmName, LiveTraffic, PlantedHarm
+from operations.demo.traffic import SYNTHETIC_PREFIX, HarmName, LiveTraffic, PlantedHarm
+from operations.published_events import published_events
 from operations.publishing import SyntheticMessage, publish
 from runtime.clock import Clock
 from runtime.kafka.topics import topic_offsets
 from runtime.settings import Settings
+
+
+def flags_with_real_events(settings: Settings, book: ContractBook) -> set[str]:
+    """Return the flags that have an event of a real unit, in the lake or in the topics. Raises KafkaError."""
+    flags = set[str]()
+    for batches in published_events(settings, book, f"NOT starts_with(unit_id, '{SYNTHETIC_PREFIX}')"):
+        for events in batches:
+            flags.update(events["flag_key"].unique().to_pylist())
+            if flags.issuperset(book.flags):
+                return set(book.flags)
+    return flags.intersection(book.flags)
 
 
 def run_traffic(  # noqa: PLR0913  # the options of one command

@@ -22,6 +22,9 @@ from contracts.flags import Contract, Metric, Route
 from contracts.times import format_time
 from operations.publishing import SyntheticMessage
 
+SYNTHETIC_PREFIX: Final = "synthetic_"
+"""Begins each unit ID of `LiveTraffic`. That marks its events, and also their facts and exported rows."""
+
 _HARD_SHARE: Final = 0.25
 """Share of hard units."""
 _TIMEOUT_SHARE: Final = 0.55
@@ -239,7 +242,7 @@ class LiveTraffic:
             kind, body = self._follow_up_event(factory, unit, variation, now_us)
         else:
             factory = self._rng.choice(self._factories)
-            unit = f"{factory.unit_name[:4]}_{self._rng.getrandbits(40):010x}"
+            unit = f"{SYNTHETIC_PREFIX}{self._rng.getrandbits(40):010x}"
             variation = factory.variation(unit)
             kind = "exposure"
             body = self._exposure(factory, unit, variation, now_us)

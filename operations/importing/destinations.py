@@ -6,7 +6,6 @@ from contextlib import closing, suppress
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-import duckdb
 import pyarrow as pa
 
 from contracts.dead_letters import DeadLetter
@@ -17,11 +16,11 @@ from contracts.records import Record
 from contracts.wire.columns import KINDS, Kind
 from operations.importing.spool import EventSpool, ImportOverlap
 from operations.local_worker import LocalWorker
+from operations.published_events import STORED_EVENTS, published_events
 from operations.publishing import SyntheticMessage, publish
 from pipeline.flag_files.in_use import FlagsInUse
 from pipeline.validate.decoder import BatchDecoder
 from runtime.clock import Clock
-from runtime.kafka.topic_reader import KafkaReader, OffsetSpan
 from runtime.kafka.topics import create_topics, describe_topics
 from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
@@ -45,15 +44,6 @@ _MAX_UNREAD: Final = 100_000  # records of a partition; without the workers' lak
 _BUFFERED_BYTES: Final = 48 * 2**20
 _CLOSE_BYTES: Final = 150 * 10**6
 
-_COMPARED: Final = """
-    SELECT kind, nullif(flag_key, '') AS flag_key, event, unit_id, epoch_us(event_time) AS time,
-        coalesce(event_id, (checksum & 4294967295) || '@' || epoch_us(event_time)) AS identity
-"""
-_EVENTS: Final = f"""{_COMPARED}
-    FROM (FROM events UNION ALL BY NAME FROM unjoined
-        UNION ALL BY NAME FROM open_events UNION ALL BY NAME FROM unit_events)
-"""
-
 
 class KafkaDestination:
     """The configured Kafka topics. Workers drop duplicates, and turn refused records into dead letters."""
@@ -75,31 +65,8 @@ class KafkaDestination:
 
     def _published(self, book: ContractBook, since: Instant, until: Instant) -> Iterator[pa.RecordBatchReader]:
         """Yield the lake's events between two times, and those that no worker has stored, if this user may read."""
-        settings = self._settings
-        storage = open_storage(settings.lake)
-        manifests = newest_manifests(storage) if storage.exists(LAKE_FILE) else []
-        manifests = [manifest for manifest in manifests if not manifest.is_local]  # a trial has published nothing
-        if manifests:
-            with closing(connect(settings.lake, flag_views=False)) as lake, translated_errors(settings.lake):
-                yield stream_batches(lake.sql(f"{_EVENTS} WHERE time BETWEEN {since} AND {until}"), 100_000)
-
-        stored = {
-            (topic.name, manifest.partition): topic.next_offset
-            for manifest in manifests
-            for topic in manifest.topics.values()
-        }
-        reader = KafkaReader(settings)
-        decoder = BatchDecoder(book, settings.max_value_bytes, settings.max_future)
-        with suppress(NotPermitted), duckdb.connect() as connection:
-            for kind, topic in zip(KINDS, settings.topics, strict=True):
-                unread = {
-                    (topic, number): OffsetSpan(max(first, stored.get((topic, number), 0), end - _MAX_UNREAD), end)
-                    for number, (first, end) in reader.spans(topic).items()
-                }
-                for _, _, records in reader.read(unread):
-                    decoded = decoder.decode(kind, topic, records, Clock().now())
-                    connection.register("decoded", pa.Table.from_batches([decoded.events, decoded.unit_events]))
-                    yield stream_batches(connection.sql(f"{_COMPARED} FROM decoded"), 100_000)
+        with suppress(NotPermitted):
+            yield from published_events(self._settings, book, f"time BETWEEN {since} AND {until}", _MAX_UNREAD)
 
     def write(self, batches: EventBatches, book: ContractBook, reject: BadRowHandler) -> None:
         """Publish the events. First create missing topics, or wait until workers have loaded a new flag file.
@@ -149,7 +116,7 @@ class LocalLake:
         if self.is_empty:
             return ImportOverlap()
         with closing(connect(self._settings.lake)) as lake, translated_errors(self._settings.lake):
-            return spool.drop_known(stream_batches(lake.sql(_EVENTS), 100_000))
+            return spool.drop_known(stream_batches(lake.sql(STORED_EVENTS), 100_000))
 
     def flags_with_exposures(self, moments: pa.Table) -> set[str]:
         """Return the flags that have an exposure with the same unit_id and time as a row of `moments`."""
@@ -157,9 +124,8 @@ class LocalLake:
             return set()
         with closing(connect(self._settings.lake)) as lake, translated_errors(self._settings.lake):
             lake.register("moments", moments)
-            query = (
-                f"SELECT DISTINCT flag_key FROM ({_EVENTS}) JOIN moments USING (unit_id, time) WHERE kind = 'exposure'"  # noqa: S608
-            )
+            query = f"""SELECT DISTINCT flag_key FROM ({STORED_EVENTS}) JOIN moments USING (unit_id, time)
+                WHERE kind = 'exposure'"""  # noqa: S608
             return {flag for (flag,) in lake.sql(query).fetchall()}
 
     def write(self, batches: EventBatches, _book: ContractBook, reject: BadRowHandler) -> None:

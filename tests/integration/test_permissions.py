@@ -149,7 +149,9 @@ def test_a_file_is_imported(company, tmp_path):
 
 def test_traffic_is_published(company, tmp_path):
     before, log = len(company.open.places()), tmp_path / "log"
-    with running(environment(company.permitted(RIGHTS["traffic"]).settings), "traffic", log=log) as process:
+    (tmp_path / "trial.yaml").write_text(FLAG.replace("route", "trial"))  # a flag without real events
+    settings = company.permitted(RIGHTS["traffic"], flags=tmp_path).settings
+    with running(environment(settings), "traffic", log=log) as process:
         until(lambda: len(company.open.places()) > before or process.poll() is not None, 120)
         assert process.poll() is None, log.read_text()
 
