@@ -4,13 +4,13 @@ To a consumer a topic looks the same after it was recreated or truncated, lost u
 partitions. Reading on would silently lose or duplicate records, so each of these is an error that says what to do.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from contracts.errors import OffsetsLost, TopicsUnfit, WrongLake
 from contracts.records import TopicOffsets
 from contracts.text.formatting import count_of
-from runtime.kafka.group_offsets import committed_offsets, offsets_of_groups
+from runtime.kafka.group_offsets import committed_offsets
 from runtime.settings import Settings
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest, TopicState
 
@@ -116,12 +116,6 @@ def check_group(settings: Settings, lake_id: str, partitions: int) -> None:
         )
 
 
-def committed_topics(settings: Settings, groups: Iterable[str], partitions: Mapping[str, int]) -> dict[str, set[str]]:
-    """Return the topics in which each group has committed offsets, ignoring the commits of workers.
-
-    `partitions` has the partition count of each topic of interest. Runs an event loop of its own.
-    """
-    return {
-        group: {commit.topic for commit in commits if not commit.metadata.startswith(_LAKE_PREFIX)}
-        for group, commits in offsets_of_groups(settings, groups, partitions).items()
-    }
+def is_commit_of_worker(metadata: str) -> bool:
+    """Return whether a worker, of any lake, has committed an offset with this metadata."""
+    return metadata.startswith(_LAKE_PREFIX)

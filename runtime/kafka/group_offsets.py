@@ -5,7 +5,7 @@ process while a group's coordinator is loading.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
@@ -16,12 +16,14 @@ from aiokafka.protocol.commit import OffsetFetchRequest
 
 from contracts.errors import GroupNotPermitted, KafkaUnavailable
 from runtime.kafka.connection import aiokafka_options, tls_failure
+from runtime.kafka.share_groups import ShareOffsetsRequest
 from runtime.settings import Settings
 
 TIMEOUT_S: Final = 30.0
 """The timeout per group. Its coordinator may have to load first, which takes seconds on a newly started cluster."""
 
 _PAUSE_S: Final = 0.2
+_ANY_GROUP: Final = "any-other-group"
 
 _T = TypeVar("_T")
 _GroupRequest = Callable[[AIOKafkaAdminClient, str], Awaitable[_T]]
@@ -39,26 +41,38 @@ class CommittedOffset(NamedTuple):
 def committed_offsets(
     settings: Settings, group: str, partitions: Mapping[str, int] | None = None
 ) -> list[CommittedOffset]:
-    """Return a group's offsets, as `offsets_of_groups` does."""
-    return offsets_of_groups(settings, [group], partitions)[group]
-
-
-def offsets_of_groups(
-    settings: Settings, groups: Iterable[str], partitions: Mapping[str, int] | None = None
-) -> dict[str, list[CommittedOffset]]:
-    """Return each group's offsets. Raises KafkaUnavailable. Runs an event loop of its own.
+    """Return a group's offsets. Raises KafkaUnavailable. Runs an event loop of its own.
 
     `partitions` has the partition count of each topic of interest. None asks for all topics, which the embedded broker
     cannot answer.
     """
-    topic_partitions = None if partitions is None else [(topic, [*range(count)]) for topic, count in partitions.items()]
-    return asyncio.run(
-        _request_for_groups(settings, [*groups], partial(_request_offsets, topic_partitions=topic_partitions))
-    )
+    return asyncio.run(_request_for_groups(settings, [group], partial(_request_offsets, partitions=partitions)))[group]
+
+
+def offsets_of_other_groups(
+    settings: Settings, partitions: Mapping[str, int]
+) -> dict[str, list[CommittedOffset] | None]:
+    """Return the offsets of the other groups of all types, like `committed_offsets`. None stands for no permission.
+
+    Kafka silently leaves the groups that this user may not describe out of its list. So this also asks about
+    `_ANY_GROUP`, which only a user who may describe all groups gets an answer for.
+    """
+    listing = asyncio.run(_request_for_groups(settings, ["*"], lambda client, _: client.list_consumer_groups()))
+    protocols = {_ANY_GROUP: "", **dict(listing["*"])}
+
+    async def request(client: AIOKafkaAdminClient, group: str) -> list[CommittedOffset] | None:
+        try:
+            if protocols[group] == "share":
+                return await _request_share_offsets(client, group)
+            return await _request_offsets(client, group, partitions)
+        except errors.GroupAuthorizationFailedError:
+            return None
+
+    return asyncio.run(_request_for_groups(settings, sorted(protocols.keys() - {settings.group}), request))
 
 
 def subscribed_topics(settings: Settings, group: str) -> set[str] | None:
-    """Return the topics of a group's members; None if there is no such group. Otherwise like `offsets_of_groups`.
+    """Return the topics of a group's members; None if there is no such group. Otherwise like `committed_offsets`.
 
     Unlike the group's offsets, the result includes topics that this user is not permitted to describe.
     """
@@ -108,12 +122,13 @@ async def _request_topics(client: AIOKafkaAdminClient, group: str) -> set[str] |
 
 
 async def _request_offsets(
-    client: AIOKafkaAdminClient, group: str, topic_partitions: list[tuple[str, list[int]]] | None
+    client: AIOKafkaAdminClient, group: str, partitions: Mapping[str, int] | None
 ) -> list[CommittedOffset]:
     """Send the request directly, because aiokafka's method reports a group-level error as a group without offsets."""
+    topic_partitions = None if partitions is None else [(topic, [*range(count)]) for topic, count in partitions.items()]
     coordinator = await client.find_coordinator(group)
     response = await client._send_request(OffsetFetchRequest(group, topic_partitions), coordinator)  # noqa: SLF001
-    rows = [(topic, *row) for topic, partitions in response.topics for row in partitions]
+    rows = [(topic, *row) for topic, topic_rows in response.topics for row in topic_rows]
     code = response.error_code or next((row[-1] for row in rows if row[-1]), 0)
     if code == errors.GroupIdNotFound.errno:
         return []
@@ -124,3 +139,12 @@ async def _request_offsets(
         for topic, partition, offset, metadata, _ in rows
         if offset >= 0
     ]
+
+
+async def _request_share_offsets(client: AIOKafkaAdminClient, group: str) -> list[CommittedOffset]:
+    """Return the start offsets of a share group. A partition to which it has only subscribed has the offset -1."""
+    response = await client._send_request(ShareOffsetsRequest(group), await client.find_coordinator(group))  # noqa: SLF001
+    [(_, topics, code, *_)] = response.groups
+    if code:
+        raise errors.for_code(code)
+    return [CommittedOffset(topic, number, start, "") for topic, _, _, rows, *_ in topics for number, start, *_ in rows]
