@@ -20,6 +20,7 @@ from contracts.wire.columns import plain_type
 from sinks.committing.manifest import SCHEMA_VERSION, Manifest, Range, staging_prefix
 from sinks.folders import Folder
 from sinks.formats.arrays import DictionaryColumn, is_run_start
+from sinks.formats.dictionaries import without_unused_entries
 from sinks.storage import ChecksummedWriter, Storage, StoredFile
 
 ROW_GROUP_ROWS: Final = 122_880
@@ -109,7 +110,7 @@ def write_pieces(sink: ChecksummedWriter, pieces: Iterable[pa.Table], schema: pa
         pq.ParquetWriter(buffer, schema, **_writer_options(first)) as writer,
     ):
         writer.add_key_value_metadata(origin.metadata())
-        for rows in chain([first], remaining):
+        for rows in map(without_unused_entries, chain([first], remaining)):
             for start, end in pairwise(_row_group_bounds(rows)):
                 writer.write_table(rows[start:end], row_group_size=ROW_GROUP_ROWS)
             count += len(rows)

@@ -31,6 +31,7 @@ from contracts.wire.partitioners import unit_hashes
 from sinks.committing.manifest import ResidueRef, SegmentRef
 from sinks.formats import version_1
 from sinks.formats.arrays import Integers
+from sinks.formats.dictionaries import without_unused_entries
 from sinks.formats.file_index import flags_with_versions, join_tags
 from sinks.formats.parquet import BUFFER_BYTES, FileOrigin, coalesce_tables
 from sinks.storage import BlockedFile, Storage, StoredFile
@@ -216,7 +217,7 @@ def write_sorted_segment(
 ) -> SegmentRef:
     """Write rows of `SEGMENT`, at least one, as a sorted segment. `order` has their indices in the order to store."""
     index = pa.BufferOutputStream()
-    keys = rows.select(INDEX_COLUMNS).take(order)
+    keys = without_unused_entries(rows.select(INDEX_COLUMNS).take(order))
     # As a dictionary, the IDs take a third of the space.
     keys = keys.set_column(INDEX_COLUMNS.index("unit_id"), "unit_id", keys["unit_id"].dictionary_encode())
     with pa.ipc.new_file(index, keys.schema, options=_SORTED_OPTIONS) as file:
@@ -342,7 +343,7 @@ def _append(file: pa.RecordBatchFileWriter, rows: pa.Table, dictionaries: pa.Tab
     `dictionaries` is a table without rows, which carries the dictionaries that the file has so far.
     """
     # A file's dictionary can only grow, so the rows' dictionary must begin with the file's entries.
-    unified = pa.concat_tables([dictionaries, rows]).unify_dictionaries()
+    unified = pa.concat_tables([dictionaries, without_unused_entries(rows)]).unify_dictionaries()
     batches = [batch for batch in unified.to_batches(_BATCH_ROWS) if len(batch)]
     for batch in batches:
         file.write_batch(batch)
@@ -350,12 +351,13 @@ def _append(file: pa.RecordBatchFileWriter, rows: pa.Table, dictionaries: pa.Tab
     return pa.Table.from_batches([batches[-1].take(pa.array([], pa.int64()))])
 
 
-@cache
 def _first_dictionaries(schema: pa.Schema) -> pa.Table:
     """Return a table without rows, in which each dictionary has one dummy value.
 
     Arrow cannot extend an empty dictionary in a file. Without the dummy value, a column that is all null in the first
     batch would start with an empty dictionary.
+
+    Each file needs its own table: `unify_dictionaries` adds the keys of maps to it in place.
     """
     return pa.Table.from_arrays([_empty_array(field.type) for field in schema], schema=schema)
 

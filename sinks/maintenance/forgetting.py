@@ -32,6 +32,7 @@ from sinks.committing.commit import detect_fencing, recover_partition
 from sinks.committing.manifest import SCHEMA_VERSION, FileRef, Manifest, SegmentRef
 from sinks.folders import Folder
 from sinks.formats.arrays import Booleans, to_microseconds
+from sinks.formats.dictionaries import UnusedEntries
 from sinks.formats.parquet import (
     HIGH_CARDINALITY_COLUMNS,
     ROW_GROUP_ROWS,
@@ -92,6 +93,8 @@ class _FileHits:
     rows: list[pa.Table] = field(default_factory=list)
     """The units' own rows, reduced to `_COUNTED_COLUMNS`."""
     mentions: UnitMatches = field(default_factory=UnitMatches)
+    has_leftovers: bool = False
+    """Whether an unused entry of a dictionary may be the units' data. Files up to format 11 have such entries."""
 
 
 @dataclass
@@ -141,7 +144,7 @@ class UnitRemover:
         matches = UnitMatches()
         for file, hits in zip(files, parallel_map(search, files, threads), strict=True):
             matches.add(hits.mentions)
-            if hits.rows or hits.mentions.erased:
+            if hits.rows or hits.mentions.erased or hits.has_leftovers:
                 matches.files.add(file.name)
             for rows in hits.rows:
                 _note_latest_times(rows, matches.units)
@@ -200,12 +203,17 @@ class UnitRemover:
     def _search(self, manifest: Manifest, file: StoredFile) -> _FileHits:
         if file.name not in self._hits:
             hits = _FileHits()
+            unused = UnusedEntries()
             for rows in self._read(manifest, file):
+                unused.add(rows)
                 is_chosen = self._are_chosen(rows)
                 if is_chosen.any():
                     columns = [name for name in rows.column_names if name in _COUNTED_COLUMNS]
                     hits.rows.append(_decode(rows.select(columns).filter(pa.array(is_chosen))))
                 self._note_mentions(rows, is_chosen, hits.mentions)
+            if self.mentions:  # settings may identify a person without the ID, or be those of an earlier request
+                texts = unused.texts()
+                hits.has_leftovers = any(name == "settings" or self.mentions.in_text(text) for name, text in texts)
             self._hits[file.name] = hits
         return self._hits[file.name]
 
@@ -266,7 +274,6 @@ class UnitRemover:
 
         path = self.storage.source(file)
         schema = pa.schema([TABLES[file.table].field(name) for name in pq.read_schema(path).names])
-        # No dictionary codes here: a dictionary would carry the erased texts into the new file.
         pieces = read_table_file(self.storage, file, TABLES[file.table].names)
         new_origin = origin_of_replacement({file.name: path}, origin)
         part = len(self._replacements)

@@ -25,13 +25,22 @@ def plain(name: str, data: bytes) -> bytes:
     is_parquet = data.startswith(b"PAR1") and data.endswith(b"PAR1")
     if not (is_parquet or name.endswith(".arrow")):
         return data
-    table = pq.read_table(BytesIO(data)) if is_parquet else pa.ipc.open_file(data).read_all()
+    table = _with_dictionaries(data) if is_parquet else pa.ipc.open_file(data).read_all()
     buffer = pa.BufferOutputStream()
-    with pa.ipc.new_file(buffer, table.schema) as file:
-        file.write_table(table)
+    with pa.ipc.new_stream(buffer, table.schema) as stream:
+        stream.write_table(table)
     decoded = buffer.getvalue().to_pybytes()
     if is_parquet:
         return data + decoded  # its statistics have values too
     # Arrow's stored bytes have halves of longer IDs, as LZ4 cuts them. A sorted segment begins with its index file.
     index, has_index, _ = data.partition(2 * ARROW_MAGIC)
     return decoded + (plain(name, index + ARROW_MAGIC) if has_index else b"")
+
+
+def _with_dictionaries(data: bytes) -> pa.Table:
+    """Read a Parquet file with its dictionaries as they are stored, so also with their unused entries."""
+    stored = pq.ParquetFile(BytesIO(data))
+    texts = [column.path for column in stored.schema if column.physical_type == "BYTE_ARRAY"]
+    coded = pq.ParquetFile(BytesIO(data), read_dictionary=texts)
+    groups = [coded.read_row_group(number) for number in range(coded.num_row_groups)]
+    return pa.concat_tables(groups) if groups else stored.read()

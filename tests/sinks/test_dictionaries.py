@@ -1,0 +1,31 @@
+"""Dropping unused dictionary entries changes no row."""
+
+import pyarrow as pa
+import pytest
+
+from sinks.formats.dictionaries import UnusedEntries, without_unused_entries
+
+TEXTS = pa.array(["a", "b", None, "c"]).dictionary_encode()
+NUMBERS = pa.MapArray.from_arrays([0, 1, None, 2, 3], TEXTS.drop_null(), pa.array([1.0, 2.0, 3.0]))
+ROWS = pa.table({"texts": TEXTS, "numbers": NUMBERS})
+
+
+def unused(*pieces):
+    entries = UnusedEntries()
+    for rows in pieces:
+        entries.add(rows)
+    return entries.texts()
+
+
+@pytest.mark.parametrize(
+    "rows", [ROWS[1:3], ROWS[2:3], ROWS[:0], ROWS.take([3, 0]), pa.concat_tables([ROWS[:1], ROWS[2:]])]
+)
+def test_only_unused_entries_are_dropped(rows):
+    compacted = without_unused_entries(rows)
+    assert (compacted.schema, compacted.to_pylist()) == (rows.schema, rows.to_pylist())
+    assert unused(rows)
+    assert unused(compacted) == []
+
+
+def test_an_entry_that_another_batch_of_the_file_uses_is_used():
+    assert unused(ROWS[:1], ROWS[1:3]) == [("texts", "c"), ("numbers", "c")]
