@@ -118,15 +118,15 @@ class Folder(StrEnum):
     STEPS = _Declaration(
         "steps",
         "each flag's log of release steps",
-        writers=("respond", "release"),
-        unit_ids="fixed",
+        writers=("respond", "release", "forget"),
+        unit_ids="erased",
         recovery="copied",
     )
     STEP_READOUTS = _Declaration(
         "step-readouts",
         "the readout on which each release step was approved",
-        writers=("respond", "release"),
-        unit_ids="fixed",
+        writers=("respond", "release", "forget"),
+        unit_ids="erased",
         recovery="copied",
     )
     READOUTS = _Declaration(

@@ -138,7 +138,7 @@ def copies_outside(
     for path in sorted({metric.table.path for metric in metrics if metric.table}):
         yield ExternalCopy(f"the table {path}", "delete the units in the system that writes it")
     yield ExternalCopy(
-        "backups, exports and notebooks",
+        "backups, exports, saved readouts and notebooks",
         "delete the units from these copies; after a restore of the lake, run: evidence forget --restored",
     )
 

@@ -188,7 +188,7 @@ class ErasureRequest:
     def _mention_eraser(self) -> MentionEraser:
         """Return the eraser that replaces the forgotten IDs by pseudonyms in the data of other units."""
         metric_fields = {metric.field for metric in self.metrics if metric.field}
-        return MentionEraser(self._journal.units, self._pseudonym, metric_fields, self._lookalikes)
+        return MentionEraser(self._journal.units, self._pseudonym, metric_fields, self._lookalikes, self._attributes)
 
     def _pseudonym(self, text: str) -> str:
         """Return the replacement for an ID.

@@ -1,4 +1,4 @@
-"""The steps of releases in the lake: one log of numbered files per flag. A file is created once, and never changed."""
+"""The steps of releases in the lake: one log of numbered files per flag. Only `evidence forget` changes a file."""
 
 import hashlib
 from collections.abc import Callable

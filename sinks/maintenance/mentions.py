@@ -55,13 +55,16 @@ class MentionEraser:
         pseudonym: Callable[[str], str],
         metric_fields: Collection[str],
         lookalikes: Collection[str] = (),
+        attributes: Collection[tuple[str, str]] = (),
     ) -> None:
         """Index the IDs. A number in one of the `metric_fields` is a measurement, even if it equals an ID.
 
-        `lookalikes` are other users' IDs that differ only in capitals. They are no mentions.
+        `lookalikes` are other users' IDs that differ only in capitals. They are no mentions. `attributes` has the
+        names of the attributes whose values are IDs, each with its ID.
         """
         self._lookalikes = frozenset(lookalikes)
         self._ids = frozenset(ids)
+        self._short_attributes = [(name, value) for name, value in attributes if len(value) < MIN_SEARCHED_ID_LENGTH]
         self._pseudonym = pseudonym
         self._metric_fields = {*metric_fields, "value"}
         long_ids = [identifier for identifier in ids if len(identifier) >= MIN_SEARCHED_ID_LENGTH]
@@ -177,7 +180,13 @@ class MentionEraser:
         return text
 
     def erase_value(self, text: str) -> str:
-        """Like `erase`, but also replace a text that equals an ID which is too short to search for inside texts."""
+        """Like `erase`, but also replace a short ID that is the whole text, or follows its attribute's name.
+
+        Signals and readouts name a segment as `customer_id=42`, `customer_id 42` or `customer_id: "42"`.
+        """
+        for name, value in self._short_attributes:
+            after_name = _STANDING_ALONE.format(f"""({re.escape(name)}(?:[ =]|: "?)){re.escape(value)}""")
+            text = re.sub(after_name, rf"\g<1>{self._pseudonym(value)}", text)
         return self._pseudonym(text) if text in self._ids else self.erase(text)
 
     def _erase_json(self, text: str) -> str:

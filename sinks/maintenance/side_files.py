@@ -1,7 +1,7 @@
 """Erases forgotten IDs from the files of a lake that no manifest names, as each folder's `unit_ids` says."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from sinks.committing.archives import table_files
@@ -14,6 +14,14 @@ from sinks.storage.bundles import bundled_texts
 
 _FREE_TEXT: Final = frozenset({"set", "segment", "summary", "scoped", "why", "findings", "where", "metrics", "detail"})
 """The JSON fields that may quote a record or a person. An ID in any other field is reported, since code may read it."""
+
+_FREE_TEXT_BY_FOLDER: Final[Mapping[str, frozenset[str]]] = {
+    Folder.STEPS: frozenset({"why", "because", "detail"}),
+    Folder.STEP_READOUTS: frozenset(
+        {"value", "text", "line", "notes", "problem", "summary", "subject", "scoped", "runs", "sql", "settings"}
+    ),
+}
+"""The same for folders with fields of their own. A readout names segments, such as a customer, in `value`."""
 
 _FIXED: Final = "it cannot be changed, since facts or release steps depend on it"
 _MIRRORED: Final = (
@@ -31,26 +39,31 @@ def erase_in_histories(storage: Storage, mentions: MentionEraser, *, dry_run: bo
 
     def erase_file(name: str) -> bool:
         text = _read_text(storage, name)
-        erased = _erase_text(text, mentions)
+        erased = _erase_text(name, text, mentions)
         if erased != text and not dry_run:
             storage.replace(name, erased.encode())
         return erased != text
 
+    erased_files = sum(parallel_map(erase_file, _files(storage, "erased")))  # first, since caches copy them
     caches = [name for name in _files(storage, "cached") if any(map(mentions.in_text, bundled_texts(storage, name)))]
     obsolete = [*caches, *_files(storage, "derived")]
     if obsolete and not dry_run:
         storage.delete(*obsolete)
-    return len(caches) + sum(parallel_map(erase_file, _files(storage, "erased")))
+    return len(caches) + erased_files
 
 
 def unreachable_files(storage: Storage, mentions: MentionEraser) -> Iterator[str]:
     """Yield a warning for each file that may contain a forgotten ID, but from which the ID cannot be erased."""
 
-    def after_erasure(text: str) -> set[str]:  # a dry run has not erased anything
-        return set().union(*map(mentions.in_text, _strings(_parse(_erase_text(text, mentions)))))
+    def in_file(name: str) -> set[str]:
+        return mentions.in_text(_read_text(storage, name))
 
-    yield from _report(storage, "fixed", mentions.in_text, _FIXED)
-    yield from _report(storage, "mirrored", mentions.in_text, _MIRRORED)
+    def after_erasure(name: str) -> set[str]:  # a dry run has not erased anything
+        erased = _erase_text(name, _read_text(storage, name), mentions)
+        return set().union(*map(mentions.in_text, _strings(_parse(erased))))
+
+    yield from _report(storage, "fixed", in_file, _FIXED)
+    yield from _report(storage, "mirrored", in_file, _MIRRORED)
     yield from _report(storage, "erased", after_erasure, _NOT_FREE_TEXT)
 
     listed = storage.list(Folder.TABLES)
@@ -69,9 +82,9 @@ def unreachable_files(storage: Storage, mentions: MentionEraser) -> Iterator[str
 
 def _report(storage: Storage, unit_ids: UnitIds, find_ids: Callable[[str], set[str]], why: str) -> Iterator[str]:
     names = _files(storage, unit_ids)
-    for name, ids in zip(names, parallel_map(lambda name: find_ids(_read_text(storage, name)), names), strict=True):
+    for name, ids in zip(names, parallel_map(find_ids, names), strict=True):
         if ids:
-            yield f"{name} contains {min(ids)}; {why}"
+            yield f"{name} contains {min(ids)}; {_FIXED if name.startswith(f'{Folder.STEPS}/') else why}"
 
 
 def _files(storage: Storage, unit_ids: UnitIds) -> list[str]:
@@ -94,23 +107,25 @@ def _parse(text: str) -> object:
         return text
 
 
-def _erase_text(text: str, mentions: MentionEraser) -> str:
+def _erase_text(name: str, text: str, mentions: MentionEraser) -> str:
     """Return a file's text with pseudonyms in its free text; the same text if it has nothing to replace."""
     content = _parse(text)
     if isinstance(content, str):
         return mentions.erase(text)
 
-    erased = _erase(content, mentions, is_free_text=False)
+    folder, _, _ = name.partition("/")
+    erased = _erase(content, mentions, _FREE_TEXT_BY_FOLDER.get(folder, _FREE_TEXT), is_free_text=False)
     return text if erased == content else json.dumps(erased)
 
 
-def _erase(node: object, mentions: MentionEraser, *, is_free_text: bool) -> object:
+def _erase(node: object, mentions: MentionEraser, fields: frozenset[str], *, is_free_text: bool) -> object:
     if isinstance(node, dict):
         return {
-            key: _erase(value, mentions, is_free_text=is_free_text or key in _FREE_TEXT) for key, value in node.items()
+            key: _erase(value, mentions, fields, is_free_text=is_free_text or key in fields)
+            for key, value in node.items()
         }
     if isinstance(node, list):
-        return [_erase(element, mentions, is_free_text=is_free_text) for element in node]
+        return [_erase(element, mentions, fields, is_free_text=is_free_text) for element in node]
     return mentions.erase_value(node) if isinstance(node, str) and is_free_text else node
 
 

@@ -124,7 +124,7 @@ def old_marker(table_format="parquet"):
 
 
 def forget(play, *units, **options):
-    ErasureRequest(str(play.root), units, clock=lambda: play.lab.now, new_id=new_id, **options).run(lambda: "")
+    return ErasureRequest(str(play.root), units, clock=lambda: play.lab.now, new_id=new_id, **options).run(lambda: "")
 
 
 def expire(play, **periods):
