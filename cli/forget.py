@@ -25,7 +25,7 @@ from operations.forget.external_data import ExternalCopy, await_workers, copies_
 from operations.forget.request import ErasureRequest
 from runtime.clock import Clock
 from runtime.kafka.topic_checks import TopicDescription
-from runtime.kafka.topics import describe_topics
+from runtime.kafka.topics import check_forgotten_topic, describe_topics
 from runtime.settings import Settings, load
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.tombstones import TombstoneCutoff
@@ -175,14 +175,15 @@ def _find_returned_ids(
 
 
 def _copy_tombstones(settings: Settings) -> list[str]:
-    """Copy the tombstones to Kafka. Return a note if that fails: the units are forgotten all the same."""
+    """Copy the tombstones to Kafka. Return notes if it may not keep them: the units are forgotten all the same."""
     try:
         restoring.copy_tombstones(settings)
+        problems = check_forgotten_topic(settings)
     except KafkaError as error:
-        fix = f"give this user Create, Read and Write on {restoring.tombstone_topic(settings)}"
+        fix = f"give this user Create, Read and Write on {settings.forgotten_topic}"
         cause = fix if isinstance(error, NotPermitted) else error
         return [f"Kafka has no copy of this deletion, so a restore needs --damaged-lake to repeat it: {cause}."]
-    return []
+    return [f"{problem.topic} {problem.message}; {problem.remedy}." for problem in problems if problem.setting]
 
 
 def _read_list(file: Path | None, column: str | None) -> set[str]:

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from cli.console import ExitCode, JsonOption, confirm, print_result, progress_bar
-from contracts.errors import SettingsError
+from contracts.errors import KafkaError, SettingsError
 from contracts.flags import ContractBook
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
@@ -33,9 +33,13 @@ def create(
     replication: Annotated[int, typer.Option(help="Replication factor; -1 for the brokers' default.")] = -1,
     as_json: JsonOption = False,
 ) -> None:
-    """Create any missing topics: the three input topics, their dead-letter topics and the signals topic."""
+    """Create any missing topics: the input topics, their dead-letter topics, and two for signals and deletions."""
     settings = load()
     results = cluster.create_topics(settings, _contracts(settings), partitions, replication)
+    try:
+        results.append(cluster.create_forgotten_topic(settings, replication))
+    except KafkaError as error:  # workers can start without it
+        typer.echo(f"evidence: {safe_text(str(error))}", err=True)
     if as_json:
         print_result(json.dumps([asdict(topic) for topic in results]))
         return

@@ -5,6 +5,7 @@ hashes, but an ID that has come back is in the lake again. So hashing the lake's
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from hashlib import sha256
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -16,7 +17,7 @@ from operations.forget.subjects import partition_rows, units_in_any_case
 from operations.publishing import SyntheticMessage, publish
 from runtime.clock import Clock
 from runtime.kafka.topic_reader import KafkaReader
-from runtime.kafka.topics import await_brokers, create_permanent_topic, topic_exists
+from runtime.kafka.topics import create_forgotten_topic
 from runtime.settings import Settings
 from sinks.committing.lineage import lineages, read_lake_id
 from sinks.formats.arrays import as_array
@@ -35,22 +36,19 @@ class Tombstones(NamedTuple):
     cutoffs: dict[str, TombstoneCutoff]
 
 
-def tombstone_topic(settings: Settings) -> str:
-    return f"{settings.exposures_topic}.forgotten"
-
-
 def read_tombstones(lake: str) -> Tombstones:
     storage = open_storage(lake)
     lake_id = read_lake_id(storage)
     return Tombstones(lake_id, TombstoneStore(storage, lake_id).by_digest)
 
 
-def read_copies(settings: Settings) -> list[Tombstones]:
+def read_copies(settings: Settings, *, only_with_key: bool = False) -> list[Tombstones]:
     """Return the tombstones in Kafka, of all lakes that read these topics. Raises KafkaError."""
-    topic = tombstone_topic(settings)
+    topic = settings.forgotten_topic
     reader = KafkaReader(settings)
     spans = {(topic, number): span for number, span in reader.spans(topic).items()}
-    values = [record.value or b"" for _, _, records in reader.read(spans) for record in records]
+    records = [record for _, _, batch in reader.read(spans) for record in batch]
+    values = [record.value or b"" for record in records if record.key or not only_with_key]
     try:
         return [msgspec.json.decode(value, type=Tombstones) for value in values]
     except msgspec.DecodeError:
@@ -58,21 +56,22 @@ def read_copies(settings: Settings) -> list[Tombstones]:
 
 
 def copy_tombstones(settings: Settings) -> None:
-    """Publish the lake's tombstones that Kafka lacks, so also those of earlier versions. Raises KafkaError."""
-    topic = tombstone_topic(settings)
-    admin = await_brokers(settings.librdkafka())
+    """Publish the lake's tombstones that Kafka lacks, so also those of earlier versions. Raises KafkaError.
+
+    A record's key is the hash of its value, so compaction loses nothing. Records with the empty key of version 0.15.0
+    and before are published again.
+    """
+    topic = settings.forgotten_topic
     own = read_tombstones(settings.lake)
     unpublished = {*own.cutoffs.items()}
-    if topic_exists(admin, topic):
-        unpublished.difference_update(*(copy.cutoffs.items() for copy in read_copies(settings)))
-    else:
-        create_permanent_topic(admin, topic)
+    if not create_forgotten_topic(settings).made:
+        unpublished.difference_update(*(copy.cutoffs.items() for copy in read_copies(settings, only_with_key=True)))
 
     remaining = iter(unpublished)
     messages = []
     while cutoffs := dict(islice(remaining, _TOMBSTONES_PER_RECORD)):
         value = msgspec.json.encode(Tombstones(own.lake_id, cutoffs))
-        messages.append(SyntheticMessage(topic, b"", value, Clock().now() // 1_000))
+        messages.append(SyntheticMessage(topic, sha256(value).hexdigest().encode(), value, Clock().now() // 1_000))
     publish(settings.librdkafka(), {topic: topic}, messages)
 
 

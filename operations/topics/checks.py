@@ -8,7 +8,7 @@ from contracts.records import TopicOffsets
 from pipeline.checks.other_readers import other_readers
 from pipeline.checks.preflight import known_start_problems
 from runtime.kafka.topic_checks import TopicProblem
-from runtime.kafka.topics import await_brokers, check_topics, offsets_of
+from runtime.kafka.topics import await_brokers, check_forgotten_topic, check_topics, offsets_of
 from runtime.settings import Settings
 from sinks.storage import Storage
 
@@ -28,6 +28,7 @@ def find_problems(settings: Settings, storage: Storage, contracts: ContractBook)
     if len(topics) == len(settings.topics) and len(counts) == 1:  # `check_topics` has reported the other cases
         errors = known_start_problems(settings, storage, topics, contracts)
     problems += [_as_problem(error, settings) for error in errors]
+    problems += check_forgotten_topic(settings)
     if topics and settings.reroute and not any(isinstance(error, SharedTopics) for error in errors):
         problems += _warn_of_readers(settings, topics)
     return sorted(problems, key=lambda problem: ("error", "warning", "note").index(problem.severity))
@@ -36,12 +37,10 @@ def find_problems(settings: Settings, storage: Storage, contracts: ContractBook)
 def _warn_of_readers(settings: Settings, topics: Mapping[str, TopicOffsets]) -> Iterator[TopicProblem]:
     """Yield a warning for each topic that other consumer groups read, since rerouting shows them duplicates."""
     remedy = "set EVIDENCE_REROUTE=false, or give the workers topics of their own (docs/changing-topics.md)"
-    try:
-        readers = other_readers(settings, topics)
-    except KafkaError as error:
-        message = f"other consumer groups were not checked ({str(error).partition('; ')[0]})"
+    readers, unchecked = other_readers(settings, topics)
+    if unchecked:
+        message = f"other consumer groups were not checked ({unchecked})"
         yield TopicProblem("note", ", ".join(topics), message, f"if there are any, {remedy}")
-        return
     for name, groups in readers.items():
         message = (
             f"other consumer groups read it ({', '.join(groups)}), and they see a record twice when a worker copies it "

@@ -116,6 +116,15 @@ def too_few_partitions(source: TopicDescription, dlq: TopicDescription) -> Topic
     return TopicProblem("note", dlq.name, message, remedy)
 
 
+def forgotten_topic_problems(topic: TopicDescription, brokers: int) -> Iterator[TopicProblem]:
+    """Yield the problems of the topic of deletions. It may be compacted, since its records have distinct keys."""
+    yield from (problem for problem in _check_common(topic, brokers) if problem.setting != "cleanup.policy")
+    for limit in ("retention.ms", "retention.bytes"):
+        if "delete" in topic.configs.get("cleanup.policy", "") and topic.config_number(limit, -1) >= 0:
+            message = "deletes old records, so a restore can bring forgotten users back"
+            yield TopicProblem("error", topic.name, message, f"set {limit}=-1 on {topic.name}", limit)
+
+
 def _check_common(topic: TopicDescription, brokers: int) -> Iterator[TopicProblem]:
     name = topic.name
     configs = topic.configs

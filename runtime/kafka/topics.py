@@ -44,6 +44,7 @@ from runtime.kafka.topic_checks import (
     ENVELOPE_BYTES,
     TopicDescription,
     TopicProblem,
+    forgotten_topic_problems,
     too_few_partitions,
     topic_problems,
 )
@@ -304,9 +305,27 @@ def create_topics(
     return [CreatedTopic(name, topics[name].partitions, name not in existing, problems.get(name, "")) for name in names]
 
 
-def create_permanent_topic(client: AdminClient, name: str) -> None:
-    """Create a topic of one partition that keeps its records forever. Raises KafkaError."""
-    _create(client, [_TopicLayout(1, None, DEFAULT_MESSAGE_BYTES).new_topic(name, replication=-1)])
+def create_forgotten_topic(settings: Settings, replication: int = -1) -> CreatedTopic:
+    """Create the topic of deletions if it is missing. It keeps its records forever. Raises KafkaError."""
+    client = await_brokers(settings.librdkafka())
+    name = settings.forgotten_topic
+    if existing := _retry_until_ready(lambda: _describe_partitions(client, [name])):
+        return CreatedTopic(name, existing[name].partitions, made=False)
+    _create(client, [_TopicLayout(1, None, DEFAULT_MESSAGE_BYTES).new_topic(name, replication)])
+    return CreatedTopic(name, 1, made=True)
+
+
+def check_forgotten_topic(settings: Settings) -> list[TopicProblem]:
+    """Return the problems of the topic of deletions. Only `evidence forget` needs it, so its absence is a note."""
+    client = await_brokers(settings.librdkafka())
+    name = settings.forgotten_topic
+    try:
+        topic = _describe(client, [name]).get(name)
+    except NotPermitted:
+        return [TopicProblem("note", name, "was not checked", "give this user Describe and DescribeConfigs on it")]
+    if topic is None:
+        return [TopicProblem("note", name, "does not exist", "run: evidence topics create")]
+    return [*forgotten_topic_problems(topic, len(read_metadata(client).brokers))]
 
 
 def prepare_dead_letter_topics(settings: Settings) -> list[str]:

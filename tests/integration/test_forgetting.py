@@ -6,14 +6,18 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from confluent_kafka.admin import ConfigResource, ResourceType
 
 from operations.forget.restoring import read_copies
+from runtime.kafka.ranges import read_ranges
+from runtime.kafka.topics import await_brokers, check_forgotten_topic
 from sinks.storage import open_storage
 from tests.support.commands import environment, run
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
 from tests.support.importing_user import User, tickets
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.lake.searching import files_with
+from tests.support.waiting import until
 
 
 def test_a_unit_is_forgotten_while_a_worker_runs(embedded: str, deploy: Callable[..., Deployment]) -> None:
@@ -86,3 +90,30 @@ def test_a_restored_lake_of_local_imports_asks_for_the_damaged_lake(tmp_path: Pa
     assert (command.returncode, "add --damaged-lake" in command.stderr) == (2, True)
     assert run(variables, "forget", "--restored", "--damaged-lake", str(damaged)).returncode == 0
     assert files_with(open_storage(str(lake)), "ticket3") == []
+
+
+@pytest.mark.nightly
+def test_settings_that_lose_deletions_are_reported_and_compaction_loses_none(apache, deploy):
+    deployment = deploy(apache.bootstrap, partitions=1)
+    settings = deployment.settings
+    topic = settings.forgotten_topic
+    admin = await_brokers(settings.librdkafka())
+
+    def configure(configs, problems):
+        admin.alter_configs([resource := ConfigResource(ResourceType.TOPIC, topic, configs)])[resource].result()
+        until(lambda: [problem.setting for problem in check_forgotten_topic(settings)] == problems)
+
+    assert [problem.severity for problem in check_forgotten_topic(settings)] == ["note"]
+    assert topic in deployment.evidence("topics", "create").stdout
+    until(lambda: check_forgotten_topic(settings) == [])
+    deployment.publish([*pair("first", 0), *pair("second", 0)])
+    deployment.read_to_end()
+
+    configure({"cleanup.policy": "compact,delete"}, ["retention.ms"])
+    assert deployment.evidence("topics", "check").returncode == 1
+    assert f"set retention.ms=-1 on {topic}" in deployment.evidence("forget", "first").stdout
+
+    configure({"cleanup.policy": "compact"}, [])
+    assert topic not in deployment.evidence("forget", "second").stdout
+    records = [*read_ranges(settings, {(topic, 0): range(2)})]
+    assert len({record.key() for record in records}) == 2
