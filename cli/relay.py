@@ -18,7 +18,7 @@ from contracts.text.one_line import safe_text
 from operations.relay.metrics import serving_metrics
 from operations.relay.publisher import TopicTally
 from operations.relay.relay import Relay
-from operations.relay.retry import RelayRetry, dismiss_relay_letters, retire_relay
+from operations.relay.retry import RelayRetry, adopt_topics, dismiss_relay_letters, retire_relay
 from operations.relay.sources import RelaySource
 from runtime.clock import Clock
 from runtime.kafka.credential_watch import CredentialWatch
@@ -55,14 +55,18 @@ def relay(  # noqa: PLR0913 - the options of the command
     retires: Annotated[
         bool, typer.Option("--retire", help="Delete the relays' offsets, so that workers no longer wait for them.")
     ] = False,
+    adopts: Annotated[
+        bool, typer.Option("--adopt", help="Keep the relays' offsets after a change of the event topics, then exit.")
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Read other systems' topics, and publish their records as events, as defined by the files in EVIDENCE_SOURCES.
 
     With --stop-at-end or --retry, exits 4 if there are dead letters. With --try, exits 1 if a record would be rejected.
     """
-    if sum((stop_at_end, count is not None, retry, dismisses, retires)) > 1:
-        raise SettingsError("--stop-at-end, --try, --retry, --dismiss and --retire exclude each other; choose one")
+    if sum((stop_at_end, count is not None, retry, dismisses, retires, adopts)) > 1:
+        modes = "--stop-at-end, --try, --retry, --dismiss, --retire and --adopt"
+        raise SettingsError(f"{modes} exclude each other; choose one")
     if topic and count is None:
         raise SettingsError("--topic requires --try; add --try 20")
     if since is not None and not retry:
@@ -82,6 +86,9 @@ def relay(  # noqa: PLR0913 - the options of the command
         print_result(
             "Workers no longer wait for a relay. A relay that starts now reads its sources from the beginning."
         )
+    elif adopts:
+        adopt_topics(settings)
+        print_result("Relays continue at their offsets. Records that they have relayed are not published again.")
     else:
         _run(settings, stop_at_end=stop_at_end, as_json=as_json)
 

@@ -8,10 +8,11 @@ import logging
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import datetime
+from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,7 @@ from contracts.records import TopicOffsets
 from contracts.text.one_line import safe_text
 from contracts.times import to_microseconds
 from contracts.wire.markers import DELETED_MARKER
+from operations.relay.continuity import check_destination, destination_of, other_topics_error
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import ReadRecord, RelayPublisher, TopicTally
 from operations.relay.source_ends import SourceEnds, TopicEnds
@@ -34,8 +36,8 @@ from runtime.clock import Clock
 from runtime.end_marks import EndMarks
 from runtime.kafka.group_offsets import CommittedOffset, committed_offsets
 from runtime.kafka.ranges import BATCH, END_OF_PARTITION, WAIT_S, PartitionKey, new_consumer
-from runtime.kafka.relay_progress import RelayMark, oldest_mark, read_mark, relay_group
-from runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
+from runtime.kafka.relay_progress import RelayMark, oldest_mark, read_mark, relay_dead_letter_topic, relay_group
+from runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, topic_exists, topic_offsets
 from runtime.settings import Settings
 from sinks.relay_losses import RelayLetter
 
@@ -114,8 +116,11 @@ class Relay:
         if not self.sources:
             raise no_sources_error(settings)
 
-        topic_offsets(settings)  # raises if one of our own topics is missing
+        own_topics = topic_offsets(settings)  # raises if one is missing
+        self._destination = destination_of(own_topics)
         admin = await_brokers(settings.librdkafka())
+        has_events = any(end for topic in own_topics.values() for end in topic.end.values())
+        self._may_have_run = has_events and topic_exists(admin, relay_dead_letter_topic(settings))
         self._started_at = self._clock.now()
         self._offsets_at_start = offsets_of(admin, self.sources)
         for topic in self.sources.keys() - self._offsets_at_start.keys():
@@ -127,6 +132,7 @@ class Relay:
         self.publisher = RelayPublisher(settings, admin, self._should_give_up)
         self.partitions: dict[PartitionKey, SourcePartition] = {}
         self._ends = SourceEnds(settings, self._clock.now)
+        self._own_topics = SourceEnds(settings, self._clock.now)
         self._invalid_since = 0
         self._is_assigned = False
         self._committed_at = self._clock.mono()
@@ -143,8 +149,9 @@ class Relay:
         With `stop_at_end`, `progress` gets the number of offsets read, and their total.
         """
         ends = self._ends.following(lambda: {topic for topic, _ in [*self.partitions]}, COMMIT_INTERVAL_S)
+        own_topics = self._own_topics.following(lambda: self._settings.topics, COMMIT_INTERVAL_S)
         # The publisher is closed last: closing the consumer may still call `_on_assign`, which flushes the publisher.
-        with closing(self.publisher), closing(self._consumer), ends:
+        with closing(self.publisher), closing(self._consumer), ends, own_topics:
             try:
                 self._subscribe()
                 due_s = time.monotonic() + COMMIT_INTERVAL_S
@@ -232,6 +239,23 @@ class Relay:
                 RelayLetter(*partition_key, offsets.start, self._clock.now() // 1000, reason, lost, len(offsets))
             )
 
+    def _report_missing_offsets(self, topics: Mapping[str, TopicOffsets]) -> None:
+        """Say that the group's offsets may have expired, as they do after a week without a relay.
+
+        Nobody can tell then whether the records that Kafka has deleted were relayed. So each such topic gets a dead
+        letter that asks for a person, but counts as no loss.
+        """
+        log.warning(
+            "the group %s has no offsets, so this relay starts at the oldest records; if a relay has run before, "
+            "its offsets have expired or were deleted, and its events are published again and count once",
+            relay_group(self._settings),
+        )
+        reason = "earlier offsets of the relay are gone, if it had any, so records may have expired unread"
+        for name, topic in topics.items():
+            number, first = max(topic.first.items(), key=itemgetter(1))
+            if first:
+                self.publisher.refuse(RelayLetter(name, number, first - 1, self._clock.now() // 1000, reason, lost=()))
+
     def _warn_once(self, text: str) -> None:
         if text not in self._logged:
             self._logged.add(text)
@@ -274,6 +298,10 @@ class Relay:
         files are not in use.
         """
         self.publisher.flush()
+        own_topics = {name: answer.offsets for name, answer in self._own_topics.take().items()}
+        if len(own_topics) == len(self._settings.topics) and destination_of(own_topics) != self._destination:
+            raise other_topics_error(self._settings)
+
         answers = self._ends.take()
         now = self._clock.now()
         invalid_files = self._unusable_files()
@@ -283,9 +311,8 @@ class Relay:
         for partition_key, partition in self.partitions.items():
             topic, _ = partition_key
             partition.confirm(partition_key, answers.get(topic), now)
-            mark = RelayMark(
-                partition.relayed_through, partition.pause_reason[:500], invalid_files, self._invalid_since
-            )
+            trouble = partition.pause_reason[:500]
+            mark = RelayMark(partition.relayed_through, trouble, invalid_files, self._invalid_since, self._destination)
             offsets.append(TopicPartition(*partition_key, partition.next_offset, msgspec.json.encode(mark).decode()))
         if self._send_offsets(offsets) and self._is_assigned:
             self._note_progress()
@@ -328,6 +355,11 @@ class Relay:
         """Continue where the group has committed. Commit at once, so that workers know of new partitions."""
         commits, topics = self._fetch_offsets({assignment.topic for assignment in assigned})
         self.partitions = {}
+        check_destination(self._settings, commits.values(), self._destination)
+        if self._may_have_run and not commits:
+            self._report_missing_offsets(topics)
+        self._may_have_run = False
+
         for assignment in assigned:
             topic = assignment.topic
             number = assignment.partition

@@ -13,6 +13,7 @@ from confluent_kafka import KafkaException, Message, TopicPartition
 
 from contracts.durations import HOUR
 from contracts.errors import KafkaError, NotPermitted
+from operations.relay.continuity import destination_of
 from operations.relay.corrections import RetryCorrections
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import RelayPublisher
@@ -20,8 +21,9 @@ from operations.relay.sources import load_sources, no_sources_error
 from operations.source_directory import source_texts
 from pipeline.telemetry.relay_loss_recorder import read_letters, waiting_offsets
 from runtime.clock import Clock
+from runtime.kafka.group_offsets import committed_offsets
 from runtime.kafka.ranges import PartitionKey, new_consumer, read_ranges
-from runtime.kafka.relay_progress import relay_dead_letter_topic, relay_group, retry_group
+from runtime.kafka.relay_progress import read_mark, relay_dead_letter_topic, relay_group, retry_group
 from runtime.kafka.topics import (
     TIMEOUT_S,
     await_brokers,
@@ -149,14 +151,30 @@ def retire_relay(settings: Settings) -> None:
         raise KafkaError(f"cannot delete the group {group}: {fault.str()}; stop all relays first")
 
 
+def adopt_topics(settings: Settings) -> None:
+    """Let the relays continue at their offsets, although the event topics have changed."""
+    group = relay_group(settings)
+    destination = destination_of(topic_offsets(settings))
+    offsets = []
+    for topic, partition, offset, metadata in committed_offsets(settings, group):
+        if metadata:
+            mark = msgspec.structs.replace(read_mark(metadata), destination=destination)
+            offsets.append(TopicPartition(topic, partition, offset, msgspec.json.encode(mark).decode()))
+    _commit_to(settings, group, offsets, "stop all relays first")
+
+
 def _commit(settings: Settings, offsets: list[TopicPartition]) -> None:
     """Commit the retry group's offsets in the dead-letter topic: see `SettledOffsets`."""
-    group = retry_group(settings)
+    _commit_to(
+        settings, retry_group(settings), offsets, "nothing is lost, but the count of dead letters stays too high"
+    )
+
+
+def _commit_to(settings: Settings, group: str, offsets: list[TopicPartition], on_failure: str) -> None:
     with closing(new_consumer(settings, group)) as consumer:
         try:
             consumer.poll(0)  # fetches the token of OAUTHBEARER
             if offsets:
                 consumer.commit(offsets=offsets, asynchronous=False)
         except KafkaException as error:
-            problem = f"cannot commit to the group {group}: {error.args[0].str()}"
-            raise KafkaError(f"{problem}; nothing is lost, but the count of dead letters stays too high") from None
+            raise KafkaError(f"cannot commit to the group {group}: {error.args[0].str()}; {on_failure}") from None

@@ -41,6 +41,8 @@ class RelayMark(msgspec.Struct, frozen=True):
     invalid_files: Sequence[str] = ()
     """The source files that its relay cannot use. They have no marks of their own, since their topics are unknown."""
     invalid_since: Instant = 0
+    destination: str = ""
+    """A hash of the topics that the relay has filled. Versions up to 0.15.0 leave it out."""
 
 
 @dataclass(frozen=True, slots=True)

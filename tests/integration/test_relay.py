@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 import yaml
-from confluent_kafka import ConsumerGroupState, Producer
+from confluent_kafka import ConsumerGroupState, Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions, NewTopic
 
-from contracts.errors import RegistryUnavailable
+from contracts.errors import RegistryUnavailable, WrongLake
 from contracts.times import format_time, parse_time, to_datetime
 from contracts.wire.partitioners import murmur2_partition
 from operations.relay import metrics as metrics_module
@@ -368,3 +368,59 @@ def test_the_manifests_are_valid():
     pod = deployment["spec"]["template"]
     assert pod["metadata"]["labels"][monitor["spec"]["jobLabel"]] == "evidence-relay"  # as the alert calls it
     assert pod["spec"]["containers"][0]["ports"] == [{"name": "web", "containerPort": PORT}]
+
+
+def recreate_outcomes(relayed):
+    name = relayed.settings.outcomes_topic
+    relayed.admin.delete_topics([name])[name].result()
+    until(lambda: relayed.admin.create_topics([NewTopic(name, 2, 1)])[name].exception() is None)
+    until(lambda: offsets_of(relayed.admin, [name]))
+
+
+@pytest.mark.nightly
+def test_a_relay_refuses_offsets_that_have_filled_other_topics_until_they_are_adopted(relayed):
+    topic = relayed.source("calls", CALLS)
+    relayed.publish(topic, map(call, range(6)))
+    relayed.relay_to_end()
+    recreate_outcomes(relayed)
+    relayed.publish(topic, [call(6)])
+
+    with pytest.raises(WrongLake, match=r"has filled other topics.*EVIDENCE_GROUP.*evidence relay --adopt"):
+        relayed.relay_to_end()
+    assert relayed.units() == set()
+
+    assert relayed.deployment.evidence("relay", "--adopt").returncode == 0
+    relayed.relay_to_end()
+    assert relayed.units() == {"u6"}
+
+
+@pytest.mark.nightly
+def test_a_running_relay_stops_when_a_topic_is_replaced(relayed):
+    relayed.publish(relayed.source("calls", CALLS), [call(0)])
+    log = relayed.deployment.home / "relay.log"
+    with running(environment(relayed.settings), "relay", log=log) as process:
+        until(relayed.units, 120)
+        recreate_outcomes(relayed)
+        assert process.wait(60)
+    assert "has filled other topics" in log.read_text()
+
+
+@pytest.mark.nightly
+def test_a_relay_says_that_its_offsets_are_gone_unless_it_is_new(relayed, caplog):
+    topic = relayed.source("calls", CALLS, partitions=1)
+
+    def relay_after_expiry():
+        relayed.publish(topic, map(call, range(3)))
+        end = offsets_of(relayed.admin, [topic])[topic].end[0]
+        [deletion] = relayed.admin.delete_records([TopicPartition(topic, 0, end - 1)]).values()
+        deletion.result()
+        return relayed.relay_to_end()[topic].dead_letters
+
+    assert not relay_after_expiry()
+    assert "has no offsets" not in caplog.text
+
+    retire_relay(relayed.settings)  # deletes the group, as Kafka does after a week
+    [reason] = relay_after_expiry()
+    assert "records may have expired unread" in reason
+    assert "has no offsets" in caplog.text
+    assert not relayed.relay_to_end()[topic].dead_letters
