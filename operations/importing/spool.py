@@ -200,6 +200,9 @@ class EventSpool:
         In the latter case, the unit or a unique time is enough if the spool repeats other events exactly. But a unit's
         row before or after all repeated events only makes the export longer.
 
+        Further rows may even share a second, as where a log is cut into files. So unless most new rows match, a
+        spool with times of day must be another export of the published rows: see `_is_exported_again`.
+
         An event with an ID or a version of its own says for itself what it replaces. `published` has the columns of
         `drop_known`.
         """
@@ -238,13 +241,33 @@ class EventSpool:
             is_moved = f"{is_between} AND {is_in(own, 'unit_id')} OR {is_in(alone, 'time')}"
             is_replaced = f"{is_in(between, 'unit_id')} OR {is_in(alone, 'time')} AND {is_in('added', 'time')}"
         has_seconds = f"(time + 1) % {MINUTE} > 1"  # an outcome of a date has that day's last microsecond
+        has_only_dates = not self.count(f"(time + 1) % {15 * MINUTE} > 1")  # in any time zone
+        is_again = self._is_exported_again(f"{is_same} OR {is_moved}")
         query = f"""
             SELECT file, line FROM added
-            WHERE {is_same} AND ({has_seconds} OR (SELECT avg(({is_same})::INT) > 0.5 FROM added))
-                OR ({is_same} OR {is_moved}) AND (
+            WHERE {is_same} AND ({has_seconds} AND {is_again} OR (SELECT avg(({is_same})::INT) > 0.5 FROM added))
+                OR ({is_same} OR {is_moved}) AND ({is_again} OR {has_only_dates}) AND (
                     SELECT bool_and({is_in("added", "unit_id, time")} OR {is_replaced}) FROM omitted WHERE is_derived)
             ORDER BY ALL LIMIT 1"""
         return next(iter(sql(query).fetchall()), None)
+
+    def _is_exported_again(self, is_changed: str) -> bool:
+        """Return whether the spool and the published events have mostly the same rows during some span of time.
+
+        A row is shared if it is repeated exactly, or meets the SQL condition `is_changed`. The span is that of these
+        rows. Either side may have further rows in it, such as those of another region.
+        """
+        query = f"""
+            WITH shared AS (
+                SELECT time FROM spool WHERE {_KEY} IN (SELECT key FROM published)
+                UNION ALL SELECT time FROM added WHERE {is_changed}
+            )
+            SELECT since < until AND 2 * rows > least(
+                (SELECT count(*) FROM spool WHERE time BETWEEN since AND until),
+                (SELECT count(DISTINCT key) FROM published WHERE time BETWEEN since AND until))
+            FROM (SELECT min(time) AS since, max(time) AS until, count(*) AS rows FROM shared)"""
+        [(is_again,)] = self._connection.sql(query).fetchall()
+        return bool(is_again)
 
     def batches(self, *, undated_first: bool) -> Iterator[tuple[Kind, pa.RecordBatch]]:
         """Yield all events by time, since a running worker closes windows as event time advances."""

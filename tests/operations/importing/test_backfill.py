@@ -97,3 +97,39 @@ def test_a_longer_export_may_have_new_calls_of_units_that_another_file_has_too(u
     publish(user, ROWS)
     publish(user, [ROWS[5] | {"time": at(27), "cost": 100}])
     assert publish(user, [*ROWS, ROWS[5] | {"time": at(300)}]).events == 82
+
+
+TIMED = [row | {"time": at(number * 5 + 0.25)} for number, row in enumerate(ROWS)]  # with seconds
+FURTHER = [row | {"ticket": f"other {row['ticket']}"} for row in TIMED]
+
+
+def later(rows):
+    return [row | {"time": at(200.25 + number * 5)} for number, row in enumerate(rows)]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    "second_file",
+    [
+        [TIMED[39] | {"cost": 100}, *later(FURTHER)],
+        [TIMED[5] | {"cost": 100}, *FURTHER],
+        [TIMED[5] | {"cost": 100}, TIMED[30] | {"cost": 100}, *FURTHER],
+    ],
+    ids=["cut within a second", "one pair", "two pairs"],
+)
+def test_a_second_file_may_share_the_unit_and_second_of_a_few_rows(user, second_file):
+    publish(user, TIMED)
+    assert publish(user, second_file).events == 2 * len(second_file)
+
+
+@pytest.mark.nightly
+def test_a_corrected_export_is_rejected_even_if_most_of_its_rows_are_new(user):
+    publish(user, TIMED[:10])
+    publish(user, FURTHER[:20])  # another region
+    for rows in (
+        [*TIMED[:5], TIMED[5] | {"cost": 100}, *TIMED[6:]],
+        [row | {"cost": 100} for row in TIMED],
+        [row | {"cost": 100} for row in TIMED[:10]] + later(TIMED),
+    ):
+        with pytest.raises(SettingsError, match="was published with other values"):
+            publish(user, rows)
