@@ -15,7 +15,7 @@ from confluent_kafka.admin import AdminClient, NewPartitions
 
 from contracts.flags import ContractBook
 from operations.topics.checks import find_problems
-from runtime.kafka.topics import out_of_range, topic_offsets
+from runtime.kafka.topics import create_forgotten_topic, out_of_range, topic_offsets
 from sinks.storage import open_storage
 from tests.support.commands import environment, run
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
@@ -52,6 +52,7 @@ def test_unread_records_are_rerouted_and_joined_after_partitions_were_added(
     with deployment.worker() as worker:
         worker.until(lambda: len(deployment.facts()) == len(UNITS), "the facts")
     assert {fact["outcomes"] for fact in deployment.facts()} == {1}
+    create_forgotten_topic(deployment.settings)
     assert find_problems(deployment.settings, open_storage(deployment.settings.lake), ContractBook()) == []
 
 
@@ -60,6 +61,7 @@ def test_a_new_lake_starts_on_topics_that_others_read_only_if_rerouting_is_state
         found = find_problems(deployment.settings, open_storage(deployment.settings.lake), ContractBook())
         return [(problem.severity, problem.topic, "billing" in problem.message) for problem in found]
 
+    create_forgotten_topic(on_apache.settings)
     assert problems(on_apache) == []
     billing = Consumer({**on_apache.settings.librdkafka(), "group.id": "billing"})
     billing.commit(offsets=[TopicPartition(on_apache.topic("outcome"), 0, 0)], asynchronous=False)

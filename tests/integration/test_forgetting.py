@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from confluent_kafka.admin import ConfigResource, ResourceType
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
 from operations.forget.restoring import read_copies
 from runtime.kafka.ranges import read_ranges
@@ -99,8 +99,11 @@ def test_settings_that_lose_deletions_are_reported_and_compaction_loses_none(apa
     topic = settings.forgotten_topic
     admin = await_brokers(settings.librdkafka())
 
-    def configure(configs, problems):
-        admin.alter_configs([resource := ConfigResource(ResourceType.TOPIC, topic, configs)])[resource].result()
+    def configure(policy, problems):
+        configs = {"cleanup.policy": policy, "retention.ms": "604800000"}
+        entries = [ConfigEntry(*config, incremental_operation=AlterConfigOpType.SET) for config in configs.items()]
+        resource = ConfigResource(ResourceType.TOPIC, topic, incremental_configs=entries)
+        admin.incremental_alter_configs([resource])[resource].result()
         until(lambda: [problem.setting for problem in check_forgotten_topic(settings)] == problems)
 
     assert [problem.severity for problem in check_forgotten_topic(settings)] == ["note"]
@@ -109,11 +112,11 @@ def test_settings_that_lose_deletions_are_reported_and_compaction_loses_none(apa
     deployment.publish([*pair("first", 0), *pair("second", 0)])
     deployment.read_to_end()
 
-    configure({"cleanup.policy": "compact,delete"}, ["retention.ms"])
+    configure("compact,delete", ["retention.ms"])
     assert deployment.evidence("topics", "check").returncode == 1
     assert f"set retention.ms=-1 on {topic}" in deployment.evidence("forget", "first").stdout
 
-    configure({"cleanup.policy": "compact"}, [])
+    configure("compact", [])
     assert topic not in deployment.evidence("forget", "second").stdout
     records = [*read_ranges(settings, {(topic, 0): range(2)})]
     assert len({record.key() for record in records}) == 2
