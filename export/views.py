@@ -63,8 +63,8 @@ def _find_tables(lake: str, names: Sequence[str], now: Instant) -> tuple[TablesE
     for export in exports:
         destination = TableDestination(ExportDestination(export.place, lake), export.format, lambda: now, str)
         is_outdated = may_have_forgotten_id(storage, destination)  # before the listing, which may name replaced files
-        paths = {name: table.paths() if (table := destination.claimed_table(name)) else [] for name in names}
-        if all(paths.values()):
+        paths = {name: table.paths() for name in names if (table := destination.claimed_table(name))}
+        if all(map(paths.get, names)):
             if is_outdated:
                 fix = "try again after its next round" if export.is_running(now) else f"run: {export.command}"
                 raise EvidenceError(f"the export in {export.place} may still have a forgotten ID; {fix}")
