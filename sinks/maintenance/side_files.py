@@ -18,7 +18,20 @@ _FREE_TEXT: Final = frozenset({"set", "segment", "summary", "scoped", "why", "fi
 _FREE_TEXT_BY_FOLDER: Final[Mapping[str, frozenset[str]]] = {
     Folder.STEPS: frozenset({"why", "because", "detail"}),
     Folder.STEP_READOUTS: frozenset(
-        {"value", "text", "line", "notes", "problem", "summary", "subject", "scoped", "runs", "sql", "settings"}
+        {
+            "value",
+            "text",
+            "detail",
+            "line",
+            "notes",
+            "problem",
+            "summary",
+            "subject",
+            "scoped",
+            "runs",
+            "sql",
+            "settings",
+        }
     ),
 }
 """The same for folders with fields of their own. A readout names segments, such as a customer, in `value`."""
