@@ -39,7 +39,7 @@ def create_table_views(
             connection.unregister_filesystem(_PROTOCOL)
         connection.register_filesystem(files)
 
-    specs = [spec for spec in TABLES if spec.name in names]
+    specs = [spec for name in names for spec in TABLES if spec.name == name]
     for spec in specs:
         sources = string_list(f"{root}/{path}" for path in paths[spec.name])
         options = f"union_by_name = true, hive_partitioning = {spec.is_daily}"

@@ -23,7 +23,7 @@ def zoneless(**shift):
 
 
 FAULTS = {
-    "local time": ({"timestamp": zoneless(hours=-4)}, "--set timestamp="),
+    "local time": ({"timestamp": zoneless(hours=-4)}, "--zone UTC-04:00"),
     "old time in UTC": ({"timestamp": zoneless(days=-2)}, "--zone UTC"),
     "clock": ({"timestamp": zoneless(hours=1) + "Z"}, "--shift -1h"),
     "flag": ({"flagKey": "{flag}x"}, "--set flagKey={flag}"),
