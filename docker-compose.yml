@@ -111,7 +111,7 @@ services:
     hostname: readouts
     environment:
       <<: *environment
-      EVIDENCE_SERVE_HOSTS: ${EVIDENCE_SERVE_HOSTS:-localhost}  # add the name of a proxy
+      EVIDENCE_SERVE_HOSTS: localhost,${EVIDENCE_SERVE_HOSTS:-}  # add the name of a proxy
     ports:
       - host_ip: 127.0.0.1
         published: "8080"

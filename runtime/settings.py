@@ -178,7 +178,7 @@ class Settings(BaseModel):
     serve_user_header: Annotated[str, Field(pattern=r"^[A-Za-z0-9-]+$")] | None = _setting(
         None, "Header in which a login proxy names the user; `evidence serve` rejects requests without it"
     )
-    serve_hosts: Annotated[str, Field(pattern=r"^[\w.-]+(, *[\w.-]+)*$")] | None = _setting(
+    serve_hosts: Annotated[str, Field(pattern=r"^[\w., -]+$")] | None = _setting(
         None, "Host names under which the pages are served besides loopback names, as name,name"
     )
 
