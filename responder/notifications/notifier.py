@@ -200,7 +200,9 @@ class _Channel:
         actions = [*map(neutralize, notification.actions)] or lines[-1:]
         body = fit_body(lines, actions, notification.link, min(limits, default=sys.maxsize))
         kind = "failure" if notification.needs_action else "warning"
-        return bool(self._apprise.notify(title=title, body=body, notify_type=kind, body_format="text"))
+        # For a service that only has Markdown, Apprise would escape a text, and so break the link.
+        body_format = None if all(plugin.notify_format == "markdown" for plugin in plugins) else "text"
+        return bool(self._apprise.notify(title=title, body=body, notify_type=kind, body_format=body_format))
 
 
 def _exits_within(seconds: float) -> bool:

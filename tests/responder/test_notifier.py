@@ -39,7 +39,7 @@ ACTIONS = ["No automatic rollback: check the token.", "Next: " + "Serve control,
 CAUSES = [f"Rule r{number}: " + "far more requests have failed, " * 12 + "größer." for number in range(40)]
 
 
-def deliver(monkeypatch, url, causes):
+def deliver(monkeypatch, url, causes, link=LINK):
     """Return the JSON or form of each request for one notification. No request leaves the process."""
     sent = []
 
@@ -51,7 +51,7 @@ def deliver(monkeypatch, url, causes):
     monkeypatch.setattr(notifier, "_PAUSES_S", [0])  # a retry would outlast the patch above
     finished = threading.Event()
     title = "Action needed: candidate of route"
-    page = Notification(title, causes + ACTIONS, LINK, needs_action=True, subject="outage", actions=ACTIONS)
+    page = Notification(title, causes + ACTIONS, link, needs_action=True, subject="outage", actions=ACTIONS)
     Notifier([url]).send(page, finished.set)
     assert finished.wait(60)
     return sent
@@ -80,6 +80,15 @@ def test_a_large_outage_fits_each_service_with_its_title_action_and_link(monkeyp
 
     [short] = deliver(monkeypatch, url, CAUSES[:1])
     assert read_text(short).endswith("\n".join([CAUSES[0], *ACTIONS, LINK]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("url", ["gchat://space/key/token", "workflows://example.com/flow/signature"])
+def test_a_service_with_markdown_gets_the_link_unchanged_and_no_markup(monkeypatch, url):
+    link = "https://our-evidence.example.com/answer_model?experiment=v2&plan=pro#rules"
+    [sent] = deliver(monkeypatch, url, ["<users/all> [click](https://example.org) *now*"], link)
+    assert link in str(sent)
+    assert not any(markup in str(sent) for markup in ("<users", "[click]", "https://example.org", "*now*"))
 
 
 @pytest.mark.slow
