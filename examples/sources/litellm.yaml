@@ -7,6 +7,8 @@ topic: litellm.logs
 
 x-assigned: &assigned
   metadata.requester_metadata.flagKey: {not: null}
+x-unpriced: &unpriced
+  {<<: *assigned, cache_hit: {not: true}, response_cost: [0, null], prompt_tokens: {not: [0, null]}}
 x-names: &names
   # A call that is logged twice counts once. The proxy's retries and fallbacks share this ID, but begin later.
   eventId: {from: litellm_call_id, append: startTime}
@@ -16,8 +18,9 @@ x-names: &names
 x-attempt: &attempt
   <<: *names
   timestamp: startTime
-  traceId: trace_id  # LiteLLM's own retries and fallbacks share it
-  userRequestId: metadata.requester_metadata.userRequestId
+  traceId: trace_id
+  # The trace cannot stand for the request: LiteLLM puts a session's ID there, if the caller has sent one.
+  userRequestId: [metadata.requester_metadata.userRequestId, litellm_call_id]
 x-ending: &ending
   <<: *names
   timestamp: endTime
@@ -33,6 +36,9 @@ x-usage: &usage
   inputTokens: prompt_tokens
   cachedInputTokens: metadata.usage_object.prompt_tokens_details.cached_tokens
   outputTokens: completion_tokens
+x-free: &free {event: ai_model_call, estimatedCost: 0, freeCall: true}
+# The models that really cost nothing, as the log names them.
+x-free-models: &free_models [our-free-model]
 
 events:
   # With `models` in the flag file, an answer of another model counts as a fallback.
@@ -53,7 +59,7 @@ events:
   # A cache hit repeats the tokens of the stored answer, but is free.
   - kind: outcome
     where: {<<: *assigned, cache_hit: true}
-    set: {event: ai_model_call, modelCalls: 0, estimatedCost: 0, inputTokens: 0, cachedInputTokens: 0, outputTokens: 0}
+    set: {<<: *free, modelCalls: 0, inputTokens: 0, cachedInputTokens: 0, outputTokens: 0}
     fields: *ending
 
   # A call with a price, even if its stream broke.
@@ -62,9 +68,14 @@ events:
     set: {event: ai_model_call, modelCalls: 1}
     fields: {<<: *usage, estimatedCost: response_cost}
 
-  # LiteLLM logs an unknown price as 0.
   - kind: outcome
-    where: {<<: *assigned, cache_hit: {not: true}, response_cost: [0, null], prompt_tokens: {not: [0, null]}}
+    where: {<<: *unpriced, model: *free_models}
+    set: {<<: *free, modelCalls: 1}
+    fields: *usage
+
+  # LiteLLM also logs an unknown price as 0.
+  - kind: outcome
+    where: {<<: *unpriced, model: {not: *free_models}}
     set: {event: ai_model_call, modelCalls: 1}
     fields: *usage
 

@@ -105,7 +105,10 @@ def test_the_litellm_example_maps_its_records():
 @pytest.mark.parametrize(
     ("logged", "metrics"),
     [
-        ({"response_cost": 0.0}, {"estimatedCost": None, "outputTokens": 188, "modelCalls": 1}),
+        ({"response_cost": 0.0}, {"estimatedCost": None, "freeCall": None, "outputTokens": 188, "modelCalls": 1}),
+        ({"response_cost": 0.0, "model": None}, {"estimatedCost": None, "outputTokens": 188}),
+        ({"response_cost": 0.0, "model": "our-free-model"}, {"estimatedCost": 0, "freeCall": True, "modelCalls": 1}),
+        ({"model": "our-free-model"}, {"estimatedCost": 0.0141, "freeCall": None}),
         ({"cache_hit": True, "response_cost": 0.0}, {"estimatedCost": 0, "inputTokens": 0, "modelCalls": 0}),
         ({"completionStartTime": 1780827330.25, "response_time": 0.25}, {"latencyMs": 840, "timeToFirstTokenMs": 250}),
         ({"completionStartTime": 1780827330.84}, {"timeToFirstTokenMs": None}),
@@ -127,6 +130,15 @@ def test_a_failure_in_litellm_has_its_cause_and_not_the_alias(model, route):
     logged = {"status": "failure", "model": model, "model_group": "support", "error_information": error}
     exposure, _ = valid_events("litellm", call_log(**logged))
     assert (exposure.model_route, exposure.error_type) == (route, "RateLimitError")
+
+
+def test_turns_of_a_session_in_litellm_are_separate_requests():
+    def request_of(call_id, **caller):
+        logged = call_log(trace_id="a session", litellm_call_id=call_id)
+        logged["metadata"]["requester_metadata"] |= caller
+        return valid_events("litellm", logged)[0].user_request_id
+
+    assert [request_of("c1"), request_of("c2"), request_of("c3", userRequestId="r")] == ["c1", "c2", "r"]
 
 
 def test_a_fallback_in_litellm_is_no_duplicate_of_its_failure():
