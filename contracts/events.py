@@ -126,6 +126,9 @@ class ListedCall(BaseModel):
     helper: bool | None = Field(None, description="Whether the call is no step to the answer, such as an embedding.")
     ending: CallEnding | None = Field(None, description="How the call ended. Defaults to answered.")
     error_type: Name | None = Field(None, description=_ERROR_TYPE)
+    start_ms: float | None = Field(
+        None, description="When the call began, since its attempt began. Defaults to the end of the previous call."
+    )
     latency_ms: float | None = Field(None, description="How long the call took.")
     input_tokens: float | None = Field(None, description="All input tokens, including cached tokens.")
     cached_input_tokens: float | None = Field(None, description="The input tokens that were read from a cache.")

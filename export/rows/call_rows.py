@@ -16,7 +16,7 @@ from contracts.events import UNNAMED
 from contracts.wire.columns import TIMESTAMP
 from export.rows.calls import TOKEN_COLUMNS, USAGE_COLUMNS, Calls, Outcomes, as_counts
 from export.rows.flag_copies import number_copies, unite_maps
-from export.rows.listed_calls import CALL_SCHEMA, read_listed
+from export.rows.listed_calls import CALL_SCHEMA, read_listed, start_times
 from export.rows.request_rules import NO_FLAG, RequestRules
 from export.specs import MODEL_CALLS
 from sinks.formats.arrays import DictionaryColumn, Integers, as_array, is_run_start, list_offsets
@@ -71,6 +71,7 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table
     """Return the calls of some rows from `describe_attempts`."""
     merged = _merge_flags(attempts, rules)
     attempt, calls = _divide(merged)
+    began, ended = (merged[name].to_numpy()[attempt] for name in ("time", "ended"))
     first_call = np.maximum.accumulate(np.arange(len(attempt)) * is_run_start(attempt))
 
     version, variation = (DictionaryColumn.encode(merged[name]) for name in ("contract_version", "variation"))
@@ -85,7 +86,7 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table
         shared = shared.take(attempt)
 
     columns = {name: table[name] for table in (shared, calls) for name in table.column_names} | {
-        "called_at": pa.array(merged["time"].to_numpy()[attempt], TIMESTAMP),
+        "called_at": pa.array(start_times(calls, attempt, began, ended), TIMESTAMP),
         "step": np.arange(len(attempt)) - first_call + 1,
         "model": pc.if_else(is_unknown_helper, None, model),  # a variation plans only the model that answers
         "reported_model": reported.map_to_strings(lambda name: None if name == UNNAMED else name),
@@ -117,6 +118,7 @@ def _add_up(outcomes: Outcomes, lists: pa.ChunkedArray, by_attempt: RequestMembe
     return {
         "lists": pa.ListArray.from_arrays(offsets, as_array(lists.take(rows))),
         "totals": pa.ListArray.from_arrays(offsets, pa.array(outcomes.cost[rows])),
+        "ended": np.nan_to_num(by_attempt.max(outcomes.time, where=is_listed)).astype(np.int64),
         "is_call": is_call,
         "ending": ending,
         "failed": CallMark.FAILED.is_in(marks),
@@ -176,6 +178,7 @@ def _divide(attempts: pa.Table) -> tuple[Integers, pa.Table]:
     """Return the calls of some attempts in their order, with the columns `CALL_SCHEMA`, and the row of each attempt."""
     own = {name: pa.array(attempts[name].to_numpy(), from_pandas=True) for name in ("latency_ms", *USAGE_COLUMNS)} | {
         "reported_model": attempts["model_route"],
+        "start_ms": pa.nulls(len(attempts)),
         "is_helper": np.zeros(len(attempts), bool),
         "ending": pa.array(_ENDINGS).take(attempts["ending"]),
         "failed": attempts["failed"],

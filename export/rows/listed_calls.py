@@ -7,6 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
+from contracts.durations import HOUR
 from sinks.formats.arrays import Booleans, Integers, as_array, is_run_start
 from unit_metrics.kernel.arrays import Floats
 
@@ -15,6 +16,7 @@ _FIELDS: Final = {
     "helper": ("is_helper", pa.bool_()),
     "ending": ("ending", pa.string()),
     "errorType": ("error_type", pa.string()),
+    "startMs": ("start_ms", pa.float64()),
     "latencyMs": ("latency_ms", pa.float64()),
     "inputTokens": ("input_tokens", pa.float64()),
     "cachedInputTokens": ("cached_input_tokens", pa.float64()),
@@ -55,6 +57,30 @@ def read_listed(lists: pa.ChunkedArray, totals: Floats) -> tuple[Integers, pa.Ta
     cost = _fit_to_totals(columns["cost"].to_numpy(zero_copy_only=False), np.asarray(failed), number, totals)
     columns |= {"ending": ending, "failed": failed, "cost": pa.array(cost, from_pandas=True)}
     return number, pa.table(columns | {"is_helper": pc.coalesce(columns["is_helper"], pa.scalar(value=False))})
+
+
+def start_times(calls: pa.Table, attempt: Integers, began: Integers, ended: Integers) -> Integers:
+    """Return when each call began, given the number of its attempt, and when that attempt began and ended.
+
+    A call without `start_ms` begins when the previous call ends, but early enough to end with its attempt. In an
+    attempt of 5 s, calls of 1 s, 2 s and 3 s begin after 0 s, 1 s and 2 s.
+    """
+    stated = _to_microseconds(calls["start_ms"])
+    latency = _to_microseconds(calls["latency_ms"])
+    elapsed = np.cumsum(latency) - latency
+    is_anchor = is_run_start(attempt) | np.asarray(calls["start_ms"].is_valid())
+    anchor = np.maximum.accumulate(np.arange(len(attempt)) * is_anchor)  # the latest call whose start is known
+
+    inferred = np.minimum(stated[anchor] + elapsed - elapsed[anchor], np.maximum(ended - began - latency, 0))
+    start = began + np.where(is_anchor, stated, inferred)
+    end_of_hour = (began // HOUR + 1) * HOUR - 1
+    return np.minimum(start, end_of_hour)  # a call is written to the file of its attempt's hour
+
+
+def _to_microseconds(milliseconds: pa.ChunkedArray) -> Integers:
+    """Return durations from 0 to an hour; 0 for null."""
+    limited = np.clip(milliseconds.fill_null(0).to_numpy(), 0, HOUR / 1000)
+    return np.rint(limited * 1000).astype(np.int64)
 
 
 def _fit_to_totals(cost: Floats, failed: Booleans, number: Integers, totals: Floats) -> Floats:

@@ -87,6 +87,26 @@ def test_the_calls_of_an_hour_are_freed_without_a_garbage_collection(service):
         gc.enable()
 
 
+@pytest.mark.parametrize(
+    ("calls", "starts"),
+    [
+        ([{"latencyMs": 1000}, {"latencyMs": 2000}, {"latencyMs": 500}], [0, 1000, 3000]),
+        ([{}, {}], [0, 0]),
+        ([{"latencyMs": 4000}] * 3, [0, 1000, 1000]),  # at the same time
+        ([{"latencyMs": 100}, {"startMs": 2000, "latencyMs": 500}, {}], [0, 2000, 2500]),
+        ([{"startMs": -5, "latencyMs": -1}, {"startMs": 1e300}], [0, 3_599_999]),
+    ],
+    ids=str,
+)
+def test_a_listed_call_has_its_own_start_and_latency(service, calls, starts):
+    for request in "rs":
+        service.attempt(1, request, eventId=request)
+        service.bill(1 + 5 * SECOND, request, None, eventId=f"{request}.call", **listed(*calls))
+    rows = service.ask("SELECT epoch_us(called_at) // 1000, latency_ms FROM model_calls ORDER BY event_id, step")
+    began = at(1).timestamp() * 1000
+    assert rows == [(began + start, call.get("latencyMs")) for start, call in zip(starts, calls, strict=True)] * 2
+
+
 def test_a_listed_call_has_its_own_model_cost_and_cause_once_for_two_flags(service):
     calls = listed(
         {"model": "embed", "helper": True, "estimatedCost": 1},

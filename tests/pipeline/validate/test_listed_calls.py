@@ -16,7 +16,7 @@ from tests.support.pipeline.records import BOOK, NOON, record
 
 CALLS = [
     {"model": "embedder", "helper": True, "inputTokens": 50, "estimatedCost": 0.001},
-    {"model": "gpt-5", "ending": "failed", "errorType": "RateLimitError", "latencyMs": 12.5},
+    {"model": "gpt-5", "ending": "failed", "errorType": "RateLimitError", "startMs": 3, "latencyMs": 12.5},
     {"inputTokens": 40, "cachedInputTokens": 30, "outputTokens": 4},
 ]
 
