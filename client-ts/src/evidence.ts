@@ -162,11 +162,12 @@ export class Evidence {
     return this.#publisher.counts.queued + openRuns;
   }
 
-  /** Records the runs that are still open as abandoned, and flushes. Call it before the process ends. */
+  /** Records the runs that are still open as abandoned, flushes, and then sends nothing more. */
   async close(timeoutMs?: number): Promise<number> {
     for (const request of this.#open) request.abandon();
     const unsent = await this.flush(timeoutMs);
     if (unsent) this.#publisher.warnOfUnsent();
+    this.#publisher.close();
     return unsent;
   }
 

@@ -1,7 +1,7 @@
 /** The publisher interface, with its counts of delivered, dropped and skipped events. */
 
 export type Kind = "exposure" | "outcome" | "guardrail";
-export type DropReason = "invalid" | "too_large" | "queue_full" | "delivery_failed" | "timed_out";
+export type DropReason = "invalid" | "too_large" | "queue_full" | "delivery_failed" | "timed_out" | "closed";
 export type SkipReason = "no_assignment" | "not_executed" | "odd_value" | "outside_run";
 
 /** A record for Kafka: the unit ID, and the event as JSON. */
@@ -26,6 +26,9 @@ export abstract class Publisher {
 
   /** Queues a message without waiting. */
   abstract publish(message: Message): void;
+
+  /** Stops sending for good. */
+  close(): void {}
 
   drop(reason: DropReason, why: string): void {
     this.counts.dropped[reason] = (this.counts.dropped[reason] ?? 0) + 1;

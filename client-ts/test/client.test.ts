@@ -86,6 +86,33 @@ test("a batch that is too large for its topic loses only the event that is too l
   assert.deepEqual([evidence.counts().acknowledged, evidence.counts().dropped], [49, { too_large: 1 }]);
 });
 
+test("a retry is no longer than the failed batch", async () => {
+  const lengths: number[] = [];
+  const send: Producer["send"] = async ({ messages }) => {
+    if (lengths.push(messages.length) > 1) return;
+    evidence.outcome("u", "later");
+    throw new Error("the acknowledgement is lost");
+  };
+  const evidence = new Evidence(kafkaPublisher({ send }));
+  evidence.outcome("u", "done");
+  assert.equal(await evidence.flush(60_000), 0);
+  assert.deepEqual(lengths, [1, 1, 1]);
+});
+
+test("a closed client sends and connects no more, and leaves the service's producer connected", async () => {
+  const calls: string[] = [];
+  const connect = async () => calls.push("connect");
+  const disconnect = async () => calls.push("disconnect");
+  const send = () => Promise.reject(calls.push("send"));
+  const evidence = new Evidence(kafkaPublisher({ connect, disconnect, send }));
+  evidence.outcome("u", "done");
+  while (!calls.includes("send")) await sleep(1);
+  assert.equal(await evidence.close(0), 1);
+  evidence.outcome("u", "late");
+  assert.equal(await evidence.flush(1_500), 1); // longer than the pause before a retry
+  assert.deepEqual([calls, evidence.counts().dropped], [["connect", "send"], { closed: 1 }]);
+});
+
 test("every ID may be an integer", () => {
   for (const id of [0, 42, 1795292668348461057n]) {
     const { evidence, published } = recording();
