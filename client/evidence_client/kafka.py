@@ -6,6 +6,7 @@ So the request path never waits, and a server may fork after it has created the 
 import atexit
 import gc
 import logging
+import math
 import os
 import re
 import sys
@@ -15,6 +16,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException, Producer
@@ -82,6 +84,9 @@ IDLE_S: Final = 0.05  # the same if no acknowledgement is expected
 BATCH: Final = 100  # events produced between two polls: 0.3 ms in which other threads may have to wait
 REFUSED_LOGIN_S: Final = 120.0  # how long events wait while logins are refused; a cluster may only throttle them
 LOGIN_GAP_S: Final = 60.0  # refusals that are further apart are unrelated; librdkafka tries every ten seconds
+BACKLOG_S: Final = 15.0  # how long the queue may stay half full after an outage; librdkafka reconnects within 10 s
+HALF_FULL: Final = 0.5
+NEARLY_FULL: Final = 0.95
 PURGE_S: Final = 0.5  # the timeout for the delivery reports of purged events, which usually take 10 ms
 
 REASONS: Final[Mapping[int, DropReason]] = {
@@ -90,6 +95,7 @@ REASONS: Final[Mapping[int, DropReason]] = {
 }
 FATAL: Final = KafkaError._FATAL  # noqa: SLF001  # how `produce` reports it, and not with `KafkaError.fatal`
 LOGIN_REFUSED: Final = KafkaError._AUTHENTICATION  # noqa: SLF001
+BROKERS_DOWN: Final = KafkaError._ALL_BROKERS_DOWN  # noqa: SLF001
 PURGED: Final = (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT)  # noqa: SLF001
 
 
@@ -300,7 +306,9 @@ class SenderLoop:
         self._producer: Producer | None = None
         self._pid = os.getpid()
         self._in_flight = 0  # the number of produced events that have no delivery report yet
-        self._purged: list[Message] = []  # events that the producer has given back unsent
+        self._purged: list[tuple[int, Message]] = []  # events that the producer has given back, with their times
+        self._are_brokers_down = False  # whether all brokers were unreachable, and none has acknowledged an event since
+        self._backlog_since: float | None = None
         self._has_answers = False  # whether a broker has accepted or refused any event of this producer
         self._refused_logins: tuple[float, float] | None = None  # the first and the last time of a series
         self._refusal: KafkaError | None = None  # set when logins have been refused for too long
@@ -339,8 +347,30 @@ class SenderLoop:
         if refusal := self._refusal:
             self._drop(self._take_back(), "delivery_failed", refusal.str())
             self._refusal = None
+        self._make_room()
         self._ledger.report()
         return True
+
+    def _make_room(self) -> None:
+        """Drop the oldest quarter of the events if they nearly fill the queue, although brokers are reachable.
+
+        Otherwise the events of one partition without a leader would fill the queue, and block all topics.
+        """
+        fullness = self._ledger.fullness()
+        if self._are_brokers_down or fullness < HALF_FULL:
+            self._backlog_since = None
+            return
+
+        now = time.monotonic()
+        self._backlog_since = self._backlog_since or now
+        if fullness < NEARLY_FULL or now - self._backlog_since < BACKLOG_S:
+            return
+
+        self._backlog_since = None
+        unsent = self._take_back()
+        count = math.ceil(len(unsent) / 4)
+        self._drop(unsent[:count], "queue_full", "a partition has stopped accepting events; check its leader")
+        self._queue.extendleft(reversed(unsent[count:]))
 
     def _sleep(self, seconds: float) -> None:
         """Sleep; forever in a forked child, which inherits the greenlets of its parent."""
@@ -400,18 +430,20 @@ class SenderLoop:
         size = len(key) + len(value)
         if error is not None and error.code() in PURGED:
             kind = next(kind for kind in TOPICS if self._topics[kind] == record.topic())
-            self._purged.append(Message(kind, key, value))
+            self._purged.append((record.timestamp()[1], Message(kind, key, value)))
             return
 
         self._has_answers = True
         if error is None:
             self._refused_logins = None
+            self._are_brokers_down = False
             self._ledger.acknowledge(size)
         else:
             reason = REASONS.get(error.code(), "delivery_failed")
             self._ledger.fail(size, reason, f"{record.topic()}: {error.str()}")
 
     def _on_error(self, error: KafkaError) -> None:
+        self._are_brokers_down |= error.code() == BROKERS_DOWN
         if error.code() == LOGIN_REFUSED:
             now = time.monotonic()
             first, last = self._refused_logins or (now, now)
@@ -427,14 +459,14 @@ class SenderLoop:
             self._ledger.fail(message.size, reason, why)
 
     def _take_back(self) -> list[Message]:
-        """Empty the producer's queue, and return the events that no broker has acknowledged."""
+        """Empty the producer's queue, and return the events that no broker has acknowledged, oldest first."""
         if self._producer is not None:
             self._producer.purge()
             with suppress(KafkaException):  # `poll` raises a fatal error again, even if `produce` has raised it
                 self._producer.poll(0)
             self._producer.flush(PURGE_S)
         purged, self._purged = self._purged, []
-        return purged
+        return [message for _, message in sorted(purged, key=itemgetter(0))]
 
 
 class _RateLimitFilter(logging.Filter):

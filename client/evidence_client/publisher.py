@@ -94,6 +94,11 @@ class DeliveryLedger:
             self._queued_bytes += size
             return True
 
+    def fullness(self) -> float:
+        """Return the share of the queue that is in use, from 0 to 1."""
+        max_messages, max_bytes = self._limits
+        return max(self._queued / max_messages, self._queued_bytes / max_bytes)
+
     def acknowledge(self, size: int) -> None:
         """Count a queued event of that size as acknowledged."""
         with self._lock:

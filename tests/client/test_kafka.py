@@ -18,7 +18,7 @@ from confluent_kafka import Message as Record
 
 from contracts.wire.partitioners import murmur2_partition
 from evidence_client import Counts, Evidence, KafkaPublisher, Loss, Message
-from evidence_client.kafka import DEFAULTS, LOGIN_REFUSED
+from evidence_client.kafka import BROKERS_DOWN, DEFAULTS, LOGIN_REFUSED
 from runtime.settings import Settings
 from tests.support.client.assignments import RAN, assigned
 from tests.support.client.topics import PARTITIONS, Topics
@@ -192,6 +192,33 @@ def test_events_beyond_the_queue_limits_are_dropped(bounds: dict[str, Any]) -> N
     assert publisher.close(0) == 100
     assert sum(loss.count for loss in losses) == 150
     assert {loss.reason for loss in losses} == {"queue_full", "unsent"}
+
+
+@pytest.mark.slow
+def test_a_partition_without_a_leader_does_not_block_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("evidence_client.kafka.BACKLOG_S", 0)
+    with mock_brokers(["exposures", "outcomes"], [], 0, without_leader=["exposures"]) as bootstrap:
+        publisher = KafkaPublisher({"bootstrap.servers": bootstrap}, max_messages=100)
+        for number in range(1, 301):
+            assert publisher.publish(Message("exposure", b"stuck", b"{}"))
+            assert publisher.publish(message(number))
+            until(lambda: publisher.counts().queued < 95)
+        until(lambda: publisher.counts().acknowledged >= 300)
+        assert set(publisher.counts().dropped) == {"queue_full"}
+        assert publisher.close(0) > 50
+
+
+@pytest.mark.slow
+def test_a_full_queue_keeps_its_events_while_all_brokers_are_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("evidence_client.kafka.BACKLOG_S", 0)
+    codes: list[int] = []
+    configuration = {"bootstrap.servers": NO_BROKER, "error_cb": lambda error: codes.append(error.code())}
+    publisher = KafkaPublisher(configuration, max_messages=100)
+    publisher.publish(message(0))
+    until(lambda: BROKERS_DOWN in codes)
+    assert all(publisher.publish(message(number)) for number in range(1, 100))
+    assert publisher.flush(0.5) == 100
+    publisher.close(0)
 
 
 def test_events_have_no_time_limit_by_default() -> None:

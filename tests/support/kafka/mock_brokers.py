@@ -14,7 +14,10 @@ PRODUCE, INIT_PRODUCER_ID = 0, 22
 
 @contextmanager
 def mock_brokers(
-    topics: Sequence[str], refusals: Sequence[int] | Mapping[int, Sequence[int]], answer_ms: int
+    topics: Sequence[str],
+    refusals: Sequence[int] | Mapping[int, Sequence[int]],
+    answer_ms: int,
+    without_leader: Sequence[str] = (),
 ) -> Iterator[str]:
     """Give the address of one broker with these topics, each with one partition.
 
@@ -33,6 +36,8 @@ def mock_brokers(
     try:
         for topic in topics:
             assert library.rd_kafka_mock_topic_create(cluster, topic.encode(), 1, 1) == 0
+        for topic in without_leader:
+            assert library.rd_kafka_mock_partition_set_leader(cluster, topic.encode(), 0, -1) == 0
         for api, codes in (refusals if isinstance(refusals, Mapping) else {PRODUCE: refusals}).items():
             library.rd_kafka_mock_push_request_errors_array(
                 cluster, ctypes.c_int16(api), ctypes.c_size_t(len(codes)), (ctypes.c_int * len(codes))(*codes)
