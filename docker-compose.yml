@@ -7,7 +7,7 @@
 #   docker compose --profile relay up --build --detach    # reads the topics of examples/compose/sources
 #   EVIDENCE_DASK_SCHEDULER=tcp://dask-scheduler:8786 docker compose --profile dask up --build --detach
 #   docker compose run --rm worker query "SELECT * FROM facts_by_variation"
-#   duckdb -c "SELECT model, count(*), sum(cost) FROM 'analytics/requests/**/*.parquet' GROUP BY model"
+#   duckdb -c "SELECT model, count(*), sum(cost) FROM 'analytics/model_calls/**/*.parquet' GROUP BY model"
 #
 # The tables belong to one lake, so after `docker compose down --volumes`, also run: rm -r analytics/*
 #
