@@ -134,14 +134,15 @@ export class AiSdk {
 
 async function attempt<T>(request: Request, role: Role, call: Call, send: () => PromiseLike<T>): Promise<[T, Reply]> {
   request.seesAllCalls ||= role === "step";
+  const beganAt = performance.now();
   try {
     const result = await request.awaitModel(send());
-    const reply = request.add(role);
+    const reply = request.add(role, beganAt);
     reply.usage.model = call.model.modelId;
     reply.askedTier = tierIn(call.params.providerOptions);
     return [result, reply];
   } catch (error) {
-    request.failObservedCall(role, error, { model: call.model.modelId, signal: call.params.abortSignal });
+    request.failObservedCall(role, error, { model: call.model.modelId, signal: call.params.abortSignal, beganAt });
     throw error;
   }
 }
@@ -153,11 +154,13 @@ function observe(stream: ReadableStream, request: Request, reply: Reply, onEnd: 
     async pull(controller) {
       const { done, value } = await request.awaitModel(reader.read()).catch((error) => {
         request.noteActivity();
+        reply.endedAt = performance.now();
         reply.errorType ??= errorType(error);
         onEnd("broken");
         throw error;
       });
       if (wasCancelled) return;
+      if (!reply.isComplete) reply.endedAt = performance.now();
       if (!done) read(value, reply);
       request.noteActivity();
       if (!done) return controller.enqueue(value);

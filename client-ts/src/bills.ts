@@ -5,6 +5,8 @@ import type { Pricing } from "./prices.ts";
 import type { Reply } from "./reply.ts";
 
 export const MAX_LISTED_CALLS = 1000;
+/** A response that is passed this soon after another was already there, as after `Promise.all`. */
+const SHORTEST_CALL_MS = 1;
 const TOTALS = ["inputTokens", "cachedInputTokens", "outputTokens", "estimatedCost"] as const;
 
 /** An element of `evidence.calls`. */
@@ -13,6 +15,7 @@ export interface ListedCall extends Partial<Record<(typeof TOTALS)[number], numb
   helper?: true;
   ending?: string;
   errorType?: string;
+  latencyMs?: number;
 }
 
 /** Returns a call as the list has it. `ending` is undefined for an answer. */
@@ -24,6 +27,7 @@ export function listCall(reply: Reply, ending: string | undefined, pricing: Pric
     helper: reply.role === "helper" || undefined,
     ending,
     errorType: ending === "failed" ? reply.errorType : undefined,
+    latencyMs: latencyOf(reply),
     inputTokens: finite(inputTokens),
     cachedInputTokens: inputTokens === undefined ? undefined : finite(cacheReadTokens ?? 0),
     outputTokens: finite(outputTokens),
@@ -32,10 +36,18 @@ export function listCall(reply: Reply, ending: string | undefined, pricing: Pric
 }
 
 /** Returns the totals of these calls. An unknown total is NaN. */
-export function totalsOf(calls: ListedCall[]): Metrics {
+export function totalsOf(calls: ListedCall[], replies: Reply[]): Metrics {
   const totals: Metrics = {};
   for (const name of TOTALS) totals[name] = calls.reduce((sum, call) => sum + (call[name] ?? Number.NaN), 0);
+  // Gateways also report a cost of 0 for a model without a price.
+  if (totals.estimatedCost === 0 && !replies.some(({ report, usage }) => report && usage.cost === 0))
+    totals.freeCall = true;
   return totals;
+}
+
+function latencyOf({ beganAt, endedAt }: Reply): number | undefined {
+  if (beganAt === undefined || endedAt - beganAt < SHORTEST_CALL_MS) return undefined;
+  return Math.round((endedAt - beganAt) * 1000) / 1000;
 }
 
 function finite(value: number | undefined): number | undefined {

@@ -18,6 +18,20 @@ export function finishReason(error: unknown): string | undefined {
   return /ContentFilterFinishReasonError/.test(namesOf(error)) ? "content_filter" : undefined;
 }
 
+/** Returns whether a model's SDK has thrown this error, or its cause, for a failed call. */
+export function isFromModel(error: unknown): boolean {
+  if (!(error instanceof Error)) return false;
+  return [error, error.cause].some((link) => {
+    const classes = classesOf(link).join(" ");
+    return /APIError (OpenAI|Anthropic)Error/.test(classes) || /^AI_(APICall|Retry)Error /.test(namesOf(link));
+  });
+}
+
+function classesOf(value: unknown): string[] {
+  const prototype = value instanceof Error && Object.getPrototypeOf(value);
+  return prototype ? [prototype.constructor.name, ...classesOf(prototype)] : [];
+}
+
 /** A timeout is a failure, even if it arrives through an abort signal. */
 export function isAbort(error: unknown, signal?: AbortSignal): boolean {
   const wasAborted = signal?.aborted || /AbortError/.test(namesOf(error));

@@ -18,17 +18,22 @@ const OWN_SERVER = /^(fp_ollama|vllm-|b\d+-)/;
 const PREPARATION =
   /^(reasoning|thinking|compaction|mcp_list_tools|(mcp|web_search|file_search|code_interpreter)_call)$/;
 
-/** Measures a response, a stream, or a promise of either. The service keeps using the original object. */
-export function measure(result: Json, request: Request, role: Role): void {
+/**
+ * Measures a response, a stream, or a promise of either. The service keeps using the original object.
+ *
+ * `beganAt` is when the service passed the promise that has led to this result.
+ */
+export function measure(result: Json, request: Request, role: Role, beganAt?: number): void {
   if (isApiPromise(result)) followApiPromise(result, request, role);
-  else if (typeof result?.then === "function" && !result[Symbol.asyncIterator]) followPromise(result, request, role);
-  else if (result instanceof Response) readHttp(result, request, role);
+  else if (typeof result?.then === "function" && !result[Symbol.asyncIterator])
+    followPromise(result, request, role, beganAt ?? performance.now());
+  else if (result instanceof Response) readHttp(result, request, role, beganAt);
   else if (result?.data && result.response?.headers)
-    measure(result.data, request, role); // from `withResponse`
+    measure(result.data, request, role, beganAt); // from `withResponse`
   else if (result?.on && result.done) followRunner(result, request, role);
   else if (result?.getReader || result?.pipe) request.add(role).finishUnread();
-  else if (result?.[Symbol.asyncIterator]) followStream(result, request, role);
-  else if (!isRepeated(result, request.replies[role].at(-1))) readWhole(result, request.add(role));
+  else if (result?.[Symbol.asyncIterator]) followStream(result, request, role, beganAt);
+  else if (!isRepeated(result, request.replies[role].at(-1))) readWhole(result, request.add(role, beganAt));
 }
 
 /** Returns whether a response is the final one of a stream or runner that has already been measured. */
@@ -48,6 +53,7 @@ export function awaitHeaders(call: Json, request: Request): void {
 }
 
 function followApiPromise(call: Json, request: Request, role: Role): void {
+  const beganAt = performance.now();
   const parse = call.parse.bind(call);
   let copy: Response | undefined;
   // At the token limit, `chat.completions.parse` throws an error that lacks the response, and so its bill.
@@ -64,7 +70,7 @@ function followApiPromise(call: Json, request: Request, role: Role): void {
   const measureOnce = (result: () => unknown) => {
     if (isMeasured) return;
     isMeasured = true;
-    measure(result(), request, role);
+    measure(result(), request, role, beganAt);
     release();
   };
 
@@ -86,11 +92,11 @@ function followApiPromise(call: Json, request: Request, role: Role): void {
     .catch(() => measureOnce(parse));
 }
 
-function followPromise(promise: PromiseLike<unknown>, request: Request, role: Role): void {
+function followPromise(promise: PromiseLike<unknown>, request: Request, role: Role, beganAt?: number): void {
   const release = request.hold(() => true);
-  const onValue = (value: unknown) => measure(value, request, role);
+  const onValue = (value: unknown) => measure(value, request, role, beganAt);
   const model = role === "step" ? request.route.modelRoute : undefined;
-  const onError = (error: unknown) => request.failObservedCall(role, error, { model });
+  const onError = (error: unknown) => request.failObservedCall(role, error, { model, beganAt });
   promise.then(onValue, onError).then(release, release);
 }
 
@@ -99,12 +105,12 @@ function isJson(response: Response): boolean {
 }
 
 /** Reads a copy of a JSON body. A stream is left unread, because a copy would keep the service from cancelling it. */
-function readHttp(response: Response, request: Request, role: Role): void {
+function readHttp(response: Response, request: Request, role: Role, beganAt?: number): void {
   if (!response.ok) {
-    request.failObservedCall(role, response);
+    request.failObservedCall(role, response, { beganAt });
   } else if (isJson(response) && !response.bodyUsed) {
     const unlessMalformed = (error: unknown) => (error instanceof SyntaxError ? undefined : Promise.reject(error));
-    followPromise(response.clone().json().catch(unlessMalformed), request, role);
+    followPromise(response.clone().json().catch(unlessMalformed), request, role, beganAt);
   } else {
     request.add(role).finishUnread();
   }
@@ -116,15 +122,30 @@ class ChunkReader {
   readonly #request: Request;
   readonly #role: Role;
   readonly release: () => void;
+  /** When the next call began, if the client has seen that. */
+  #beganAt?: number;
 
-  constructor(request: Request, role: Role, isBusy?: () => boolean) {
+  constructor(request: Request, role: Role, beganAt?: number, isBusy?: () => boolean) {
+    this.#beganAt = beganAt;
     this.#request = request;
     this.#role = role;
     this.release = request.hold(isBusy);
   }
 
+  add(): Reply {
+    const reply = this.#request.add(this.#role, this.#beganAt);
+    this.#beganAt = undefined;
+    return reply;
+  }
+
+  /** Records that the next call begins now, at the earliest. */
+  noteToolResult(): void {
+    this.#beganAt = performance.now();
+  }
+
   read(chunk: Json): void {
-    if (!this.reply || beginsCall(chunk, this.reply)) this.reply = this.#request.add(this.#role);
+    if (!this.reply || beginsCall(chunk, this.reply)) this.reply = this.add();
+    if (!this.reply.isComplete) this.reply.endedAt = performance.now();
     read(chunk, this.reply);
     if (isAnthropicMessage(chunk)) this.reply.finishUnread();
     else if (!this.reply.isRecognised || chunk?.choices?.[0]?.text) this.reply.noteOutput();
@@ -140,7 +161,7 @@ class ChunkReader {
   interrupt(error: unknown, signal?: AbortSignal): void {
     if (this.reply?.isComplete) return;
     if (!this.reply) {
-      this.#request.failObservedCall(this.#role, error, { signal });
+      this.#request.failObservedCall(this.#role, error, { signal, beganAt: this.#beganAt });
       return;
     }
 
@@ -170,7 +191,7 @@ function beginsCall(item: Json, reply: Reply): boolean {
   return Boolean(hasOutput) && (item.id !== reply.id || (reply.callsTool && reply.usage.outputTokens !== undefined));
 }
 
-function followStream(stream: Json, request: Request, role: Role): void {
+function followStream(stream: Json, request: Request, role: Role, beganAt?: number): void {
   const method = stream.iterator ? "iterator" : Symbol.asyncIterator; // `tee` calls only the private `iterator`
   const iterate = stream[method].bind(stream);
   const chunks = { [Symbol.asyncIterator]: () => awaitingModel(iterate(), request) };
@@ -192,7 +213,7 @@ function followStream(stream: Json, request: Request, role: Role): void {
       reader.release();
     }
   };
-  const reader = new ChunkReader(request, role); // last, so that a frozen stream does not hold the request
+  const reader = new ChunkReader(request, role, beganAt); // last, so that a frozen stream does not hold the request
 }
 
 function awaitingModel(chunks: AsyncIterator<unknown>, request: Request): AsyncIterator<unknown> {
@@ -201,14 +222,19 @@ function awaitingModel(chunks: AsyncIterator<unknown>, request: Request): AsyncI
 
 /** Follows the helpers `stream` and `runTools`, which consume their stream. `runTools` makes several model calls. */
 function followRunner(runner: Json, request: Request, role: Role): void {
+  const readEarlier = (completion: unknown) => {
+    const reply = request.add(role);
+    reply.beganAt = undefined; // the client has seen neither its start nor its end
+    readWhole(completion, reply);
+  };
   if (runner.ended) {
-    for (const completion of runner.allChatCompletions?.() ?? [undefined]) readWhole(completion, request.add(role));
+    for (const completion of runner.allChatCompletions?.() ?? [undefined]) readEarlier(completion);
     if (runner.errored) request.failObservedCall(role, undefined);
     return;
   }
 
   const earlierCompletions: unknown[] = runner.allChatCompletions?.() ?? [];
-  for (const completion of earlierCompletions) readWhole(completion, request.add(role));
+  for (const completion of earlierCompletions) readEarlier(completion);
 
   // Leaving a loop aborts the runner, which would look like a deadline.
   let hasReaderLeft = false;
@@ -233,11 +259,12 @@ function followRunner(runner: Json, request: Request, role: Role): void {
     return emit?.(name, ...values);
   };
 
-  const reader = new ChunkReader(request, role, () => true);
+  const reader = new ChunkReader(request, role, performance.now(), () => true);
   let hasCompletion = earlierCompletions.length > 0;
   for (const name of ["chunk", "event"]) runner.on(name, (chunk: unknown) => reader.read(chunk));
+  runner.on("functionToolCallResult", () => reader.noteToolResult());
   runner.on("chatCompletion", (completion: unknown) => {
-    if (!reader.reply) readWhole(completion, request.add(role));
+    if (!reader.reply) readWhole(completion, reader.add());
     reader.reply = undefined;
     hasCompletion = true;
   });

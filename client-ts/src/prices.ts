@@ -56,6 +56,11 @@ export class Pricing {
     }
   }
 
+  /** Returns whether a route is in the price list, or is named like a model that services host. */
+  isKnownModel(name: string): boolean {
+    return OWN_MODELS.some((pattern) => pattern.test(name)) || this.#listingOf(name, {}) !== undefined;
+  }
+
   #listPrice(usage: KnownUsage, reply: Reply): number | undefined {
     if (!this.#library) {
       warnOnce(

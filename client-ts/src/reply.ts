@@ -63,6 +63,9 @@ export class Reply {
   isRecognised = false;
   /** Whether the user's answer is still to come, as after a tool call. */
   isIntermediate = false;
+  /** When the call began, if that is known, and when its latest part or its error arrived; by `performance.now()`. */
+  beganAt?: number;
+  endedAt = performance.now();
   /** When a stream's first output arrived, by `performance.now()`. */
   firstTokenAt?: number;
   /** Whether text or media for the user arrived; undefined if the client cannot see the content. */
@@ -101,6 +104,7 @@ export class Reply {
   }
 
   fail(errorType: string | undefined): void {
+    if (!this.failed && !this.isComplete) this.endedAt = performance.now();
     this.failed = true;
     this.errorType ??= errorType;
   }

@@ -2,13 +2,20 @@
 
 import type { Route } from "./assignments.ts";
 import { type ListedCall, listCall, MAX_LISTED_CALLS, totalsOf } from "./bills.ts";
-import { errorType, finishReason, isAbort, isTimeout } from "./errors.ts";
+import { errorType, finishReason, isAbort, isFromModel, isTimeout } from "./errors.ts";
 import type { Exposure, Metrics } from "./events.ts";
 import type { Pricing } from "./prices.ts";
 import { Reply, type Role } from "./reply.ts";
 
 /** An `abort` is a deadline or a user who left; its signal does not say which. */
 type Interruption = "error" | "abort" | "reader_left";
+
+/** What the client knows of a call that gave no reply. */
+interface FailedCall {
+  model?: string;
+  signal?: AbortSignal;
+  beganAt?: number;
+}
 
 /** How long an SDK may take to start or continue a stream by itself, without a reader. */
 const GRACE_MS = 1_000;
@@ -24,6 +31,8 @@ export class Request {
   route: Route;
   /** Whether the service has reported the route explicitly. */
   isReported = false;
+  /** Whether the service has reported an answer, with or without its usage. */
+  isExecuted = false;
   isCached = false;
   fellBack = false;
   /** The reply that the user gets, unless the service has reported another route since. */
@@ -84,9 +93,10 @@ export class Request {
     });
   }
 
-  add(role: Role): Reply {
+  /** `beganAt` is when the call was sent, if the client has seen that. */
+  add(role: Role, beganAt?: number): Reply {
     const reply = new Reply(role, role === "step" ? this.route.modelRoute : undefined);
-    this.#calls.push(reply);
+    this.#append(reply, beganAt);
     this.replies[role].push(reply);
     if (role === "step") {
       this.#answer = reply;
@@ -95,6 +105,12 @@ export class Request {
     }
     this.noteActivity();
     return reply;
+  }
+
+  /** Adds a call. Unless its start was seen, it began when the previous call ended. */
+  #append(reply: Reply, beganAt?: number): void {
+    reply.beganAt = beganAt ?? this.#calls.at(-1)?.endedAt ?? this.startedAt;
+    this.#calls.push(reply);
   }
 
   report(route: Route): void {
@@ -113,27 +129,33 @@ export class Request {
     this.noteActivity();
   }
 
-  /** Records an error of the handler. It is a failed call, unless the client has already seen that call fail. */
+  /**
+   * Records an error of the handler. It is a failed call, unless the client has already seen that call fail.
+   *
+   * Once a model has answered, the error may be the service's own, such as that of its JSON parser or database.
+   */
   failHandler(error: unknown): void {
     const isOfAnswer = this.#answer?.failed || this.#answer?.isComplete === false;
-    const isNewCall = !(this.#isProblemListed || this.seesAllCalls || isOfAnswer || isAbort(error));
+    const hasAnswered = this.isExecuted || this.replies.step.some((reply) => !reply.failed);
+    const isOfService = this.seesAllCalls || (hasAnswered && !isFromModel(error));
+    const isNewCall = !(this.#isProblemListed || isOfService || isOfAnswer || isAbort(error));
     if (isNewCall || finishReason(error)) this.failCall("step", error);
     else this.fail(error);
   }
 
   /** Records the error of a model call that gave no reply. Earlier replies were then only steps towards an answer. */
-  failCall(role: Role, error: unknown, { model, signal }: { model?: string; signal?: AbortSignal } = {}): void {
+  failCall(role: Role, error: unknown, { model, signal, beganAt }: FailedCall = {}): void {
     const isNew = this.claim(error);
     const reason = finishReason(error);
     if (reason) {
-      if (isNew) this.add(role).finish(reason);
+      if (isNew) this.add(role, beganAt).finish(reason);
       return;
     }
 
     if (isNew && !isAbort(error, signal)) {
       const failure = new Reply(role, model ?? (role === "step" ? this.route.modelRoute : undefined));
       failure.fail(errorType(signal?.aborted ? signal.reason : error));
-      this.#calls.push(failure);
+      this.#append(failure, beganAt);
       if (role === "step") this.#errorType = failure.errorType;
     }
     if (role === "step") this.failAttempt(error, signal);
@@ -269,16 +291,21 @@ export class Request {
 
   /** Returns the metrics of all model calls, and their list unless one call describes the request. */
   measure(pricing: Pricing): { metrics: Metrics; calls?: ListedCall[] } {
-    const replies = this.#hasUnreadAnswer ? [...this.#calls, this.#unreadAnswer()] : this.#calls;
+    const { modelRoute } = this.route;
+    const isUnread = this.#hasUnreadAnswer;
+    // Other routes, such as an FAQ or an apology, are no calls.
+    const isOfModel = isUnread && (modelRoute === this.#promised.modelRoute || pricing.isKnownModel(`${modelRoute}`));
+    const replies = isOfModel ? [...this.#calls, this.#unreadAnswer()] : this.#calls;
     const calls = replies.map((reply) => listCall(reply, this.#endingOf(reply), pricing));
-    const billed = calls.filter((_, index) => !replies[index]?.isUnbilled);
+    // Failed steps then make the totals unknown. Otherwise a timeout and an apology would look cheap.
+    const billed = calls.filter((call, index) => !replies[index]?.isUnbilled || (isUnread && !call.helper));
     const replyCount = this.replies.step.length + this.replies.helper.length;
     const since = (time = Number.NaN) => Math.round((time - this.startedAt) * 1000) / 1000;
     const ending = this.#answer?.failed ? undefined : this.#answer?.ending;
     const metrics = {
       latencyMs: since(this.endedAt),
       timeToFirstTokenMs: since(this.#answer?.firstTokenAt),
-      ...(billed.length || this.isCached ? totalsOf(billed) : {}), // 0 would make failures look cheap
+      ...(billed.length || this.isCached ? totalsOf(billed, replies) : {}), // 0 would make failures look cheap
       modelCalls: replyCount || this.isCached ? replyCount : undefined,
       refused: ending && ending === "refused",
       filtered: ending && ending === "filtered",
@@ -292,7 +319,10 @@ export class Request {
   #needsList([first, ...others]: ListedCall[]): boolean {
     if (!first) return this.isCached;
     if (others.length) return others.length < MAX_LISTED_CALLS;
-    return Boolean(first.helper) || (first.ending === "cancelled") !== (this.ending === "cancelled");
+    const { ending } = this;
+    if (first.helper || (first.ending === "cancelled") !== (ending === "cancelled")) return true;
+    if ((first.ending === "failed" || first.ending === "empty") !== (ending === "failed")) return true;
+    return this.fellBack && !this.#answer && !isSameModel(first.model, this.route.modelRoute);
   }
 
   /** Whether the service has reported the route of an answer, but no response or usage. */
@@ -320,12 +350,15 @@ export class Request {
 
   /** Returns an unassigned model that answered an earlier step, if the assigned model gave the final answer. */
   #strayModel(models: string[]): string | undefined {
-    const bare = (model = "") => model.replace(/(\.gguf|\/)$/, "").replace(/^.*\//, "");
-    const assigned = bare(this.#promised.modelRoute);
-    const isAssigned = (model?: string) =>
-      [bare(model), bare(model).replace(/[-@][0-9][0-9-]{2,}$/, "")].includes(assigned);
+    const isAssigned = (model?: string) => isSameModel(model, this.#promised.modelRoute);
     return isAssigned(models.at(-1)) ? models.find((model) => !isAssigned(model)) : undefined;
   }
+}
+
+/** Returns whether a response names a route's model, perhaps with a provider or a date, or as its file. */
+function isSameModel(model: string | undefined, route: string | undefined): boolean {
+  const bare = (name = "") => name.replace(/(\.gguf|\/)$/, "").replace(/^.*\//, "");
+  return [bare(model), bare(model).replace(/[-@][0-9][0-9-]{2,}$/, "")].includes(bare(route));
 }
 
 function modelsOf(replies: Reply[]): string[] {

@@ -74,6 +74,7 @@ export class Run {
     checkOptions("the usage of run.executed()", usage, USAGE_FIELDS);
     const request = this.#request;
     request.report({ ...request.route, ...route });
+    request.isExecuted = true;
     if (usage) {
       const reply = request.add("step");
       reply.usage = { model: request.route.modelRoute, ...usage };

@@ -1,7 +1,7 @@
 """Lists a request's model calls, and adds up their tokens and cost. A total is unknown if any call's value is."""
 
 import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from evidence_client.events import MAX_NAME_LENGTH, NOT_USED, Body
@@ -25,6 +25,10 @@ class Bill:
     call_counts: list[int | None] = field(default_factory=list)
     """The parts of `modelCalls`."""
     has_cache_hit: bool = False
+    has_reported_zero: bool = False
+    """Whether a call's cost is 0 only by its response. Gateways also report that for a model without a price."""
+    sources: list[tuple[Body, ReplyReader, ModelReply]] = field(default_factory=list)
+    """Where each measured call was read. Its latency is only computed for a list."""
     gaps: list[str] = field(default_factory=list)
     """Why the cost is unknown, where an SDK has hidden model calls; each text includes the fix."""
 
@@ -41,6 +45,7 @@ class Bill:
                 ending = "empty" if reply is empty_reply else reader.ending_of(reply)
                 call = self.add_unread(model, ending, reply.error_type, is_helper=is_helper or reply.is_compaction)
                 self._measure(call, reader, reply, model)
+                self.sources.append((call, reader, reply))
 
         if reader.cost is None:
             return
@@ -63,16 +68,24 @@ class Bill:
         self.billed.append(call)
         return call
 
+    def count_failed_steps(self) -> None:
+        """Let failed steps make the totals unknown. Otherwise a timeout and an apology would look cheap."""
+        self.billed = [call for call in self.calls if not call["helper"] or call in self.billed]
+
     def totals(self) -> dict[str, float | None]:
         """Return the totals. They are unknown if every call has failed, since 0 would make failures look cheap."""
         totals: dict[str, float | None] = {}
         if self.billed or self.has_cache_hit:
             totals = {name: _total([call.get(name) for call in self.billed]) for name in _TOTALS}
+        if totals.get("estimatedCost") == 0 and not self.has_reported_zero:
+            totals["freeCall"] = True
         if self.call_counts or self.has_cache_hit:
             totals["modelCalls"] = _total(self.call_counts)
         return totals
 
     def listed_calls(self) -> list[Body]:
+        for call, reader, reply in self.sources:
+            call["latencyMs"] = reader.latency_ms(reply)
         return [{name: value for name, value in call.items() if value is not None} for call in self.calls]
 
     def _measure(self, call: Body, reader: ReplyReader, reply: ModelReply, model: str | None) -> None:
@@ -92,6 +105,8 @@ class Bill:
 
     def _price(self, reply: ModelReply, model: str | None) -> float | None:
         cost = cost_of(reply, model, self.prices)
+        if cost == 0:
+            self.has_reported_zero |= cost_of(replace(reply, stated_cost=None), model, self.prices) != 0
         if cost is not None:
             return cost
 

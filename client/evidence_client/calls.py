@@ -2,6 +2,7 @@
 
 import re
 import time
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Final
@@ -10,7 +11,7 @@ from evidence_client import errors
 from evidence_client.assignments import Route
 from evidence_client.bills import Bill
 from evidence_client.events import MAX_LISTED_CALLS, NOT_USED, Body
-from evidence_client.prices import Prices
+from evidence_client.prices import Prices, is_known_model
 from evidence_client.reading import ReplyReader
 from evidence_client.request_ids import RunIds
 from evidence_client.responses import ModelReply, RequestMemory
@@ -18,6 +19,9 @@ from evidence_client.runners import log_of
 
 CACHE: Final = "cache"
 """The model route of a cache hit."""
+
+_LATEST_CALL: Final[ContextVar[tuple[int, int] | None]] = ContextVar("evidence_latest_call", default=None)
+"""The latest call that this thread or task has reported: its request's number, and its position in that request."""
 
 
 @dataclass
@@ -43,6 +47,8 @@ class CallState:
     """The readers of what was passed to `Run.answered`."""
     answer_reader: ReplyReader | None = None
     is_cached: bool = False
+    is_executed: bool = False
+    """Whether the service has reported an answer without its response."""
     stated_settings: dict[str, str] = field(default_factory=dict)
     replied_at: float | None = None
     """When the service gave the answer to its user, if it has reported that."""
@@ -85,14 +91,23 @@ class CallState:
     def add_cache_hit(self, promised: Route) -> None:
         self.report(replace(self.reported or promised, model_route=CACHE))
         self.answer_reader = None
-        self.is_cached = True
+        self.is_cached = self.is_executed = True
         self.is_measured = True
 
     def add_reader(self, *, is_helper: bool) -> ReplyReader:
         self.is_measured = True
         reader = ReplyReader(self.memory, is_helper=is_helper)
-        self.readers.append(reader)
+        self._append(reader)
         return reader
+
+    def _append(self, reader: ReplyReader) -> None:
+        """Add a call, which began when the previous call ended. A call of another thread or task may overlap it."""
+        if not self.readers:
+            reader.began_at = self.started
+        elif _LATEST_CALL.get() == (self.memory.number, len(self.readers)):
+            reader.began_at = self.readers[-1].read_at
+        self.readers.append(reader)
+        _LATEST_CALL.set((self.memory.number, len(self.readers)))
 
     def add_answer(self, response: object, stated: Route, promised: Route) -> ReplyReader:
         """Record a response, and return its `ReplyReader`.
@@ -115,8 +130,25 @@ class CallState:
             self.steps.append(self.answer_reader)
         return self.answer_reader
 
+    def infer_error(self, error: BaseException, promised: Route) -> None:
+        """Record an error that the run has only noticed, if it stands for a call.
+
+        Once a model has answered, the error may be the service's own, such as that of its JSON parser or database.
+        """
+        earlier = [reader for reader in self.steps if reader.handled_error != errors.identify(error)]
+        has_answered = self.is_executed or any(not reader.reply.failed for reader in earlier)
+        is_of_answer = self.answer_reader is not None and self.answer_reader.awaits_error
+        if not has_answered or is_of_answer or errors.finish_reason(error) or errors.is_from_model(error):
+            self.add_error(error, promised)
+
     def add_error(
-        self, error: BaseException, promised: Route, *, model: str | None = None, is_helper: bool = False
+        self,
+        error: BaseException,
+        promised: Route,
+        *,
+        model: str | None = None,
+        is_helper: bool = False,
+        began_at: float | None = None,
     ) -> None:
         """Record the call that has raised an error, once, however often the error is reported.
 
@@ -129,7 +161,7 @@ class CallState:
             return
 
         # A fallback's answer may have been passed before the failure is reported.
-        later = [*takewhile(lambda reader: reader.handled_error == id(error), reversed(self.readers))]
+        later = [*takewhile(lambda reader: reader.handled_error == errors.identify(error), reversed(self.readers))]
         position = len(self.readers) - len(later)
         latest = self.readers[position - 1] if position else None
         if not is_helper and latest is not None and latest in self.steps and latest.awaits_error:
@@ -141,8 +173,15 @@ class CallState:
         failure.route = (self.reported or promised).model_route
         failure.reply.set_model(model)
         failure.reply.fail(errors.error_type(error))
-        if is_helper or failure.route != CACHE:
+        if failure.route == CACHE and not is_helper:
+            return
+        if later:
+            self.readers[position].began_at = None  # nothing shows when the failed call ended
             self.readers.insert(position, failure)
+        else:
+            self._append(failure)
+            failure.began_at = began_at or failure.began_at
+            failure.ended_at = time.perf_counter()
 
     def _add_early_end(self, error: BaseException, promised: Route, *, is_helper: bool) -> None:
         """Record the response that OpenAI's `parse` has put into an error."""
@@ -163,6 +202,7 @@ class CallState:
 
             kept = self.answer_reader if self.answer_reader in readers else readers[-1]
             kept.adopt_turns(turns)
+            kept.began_at = readers[0].began_at
             self.readers = [reader for reader in self.readers if reader is kept or reader not in readers]
             self.steps = [reader for reader in self.steps if reader in self.readers]
 
@@ -253,7 +293,7 @@ class CallState:
             return None
         return next((model for model in models if not _is_same_model(model, promised.model_route)), None)
 
-    def bill(self, prices: Prices | None) -> Bill:
+    def bill(self, prices: Prices | None, promised: Route) -> Bill:
         bill = Bill(prices, has_cache_hit=self.is_cached)
         route = self.reported.model_route if self.reported else None
         stated_reader = self.answer_reader if self.names_model else None
@@ -264,8 +304,11 @@ class CallState:
             bill.add(reader, is_route_stated=reader is stated_reader, empty_reply=self.answer if is_empty else None)
 
         has_unread_answer = self.names_model and self.answer_reader is None and route != CACHE
-        if has_unread_answer and not (self.failed or self.raised):
-            bill.add_unread(route)
+        if route and has_unread_answer and not (self.failed or self.raised):
+            if route == promised.model_route or is_known_model(route):  # and not, say, an FAQ or an apology
+                bill.add_unread(route)
+            else:
+                bill.count_failed_steps()
         return bill
 
     def list_calls(self, bill: Bill) -> list[Body] | None:
@@ -273,10 +316,19 @@ class CallState:
         calls = bill.calls
         if not calls:
             return [] if bill.has_cache_hit else None
-        is_like_run = not calls[0]["helper"] and (calls[0]["ending"] == "cancelled") == self.cancelled
-        if (len(calls) == 1 and is_like_run) or len(calls) > MAX_LISTED_CALLS:
+        if (len(calls) == 1 and self._is_described_by(calls[0])) or len(calls) > MAX_LISTED_CALLS:
             return None
         return bill.listed_calls()
+
+    def _is_described_by(self, call: Body) -> bool:
+        """Return whether a call has the role, the ending and the model that the exposure shows."""
+        if call["helper"] or (call["ending"] == "cancelled") != self.cancelled:
+            return False
+        if (call["ending"] in ("failed", "empty")) != self.failed:
+            return False
+        if self.reported is None or not (self.names_model and self.fallback_used):
+            return True
+        return _is_same_model(call["model"] or "", self.reported.model_route)
 
     def measure(self, bill: Bill) -> dict[str, float | None]:
         """Return the metrics of the call."""
@@ -294,7 +346,7 @@ class CallState:
         A server may leave a generator to the garbage collector, so the time of a `GeneratorExit` means nothing.
         """
         reader = self.answer_reader
-        read_at = None if reader is None else reader.ended_at or reader.last_chunk_at
+        read_at = None if reader is None else reader.read_at
         if self.raised not in (None, GeneratorExit) and (self.failed or self.cancelled):
             return time.perf_counter()
         if reader is not None and reader.was_dropped:

@@ -54,6 +54,15 @@ def cost_of(reply: ModelReply, model: str | None, own_prices: Prices | None) -> 
     return None
 
 
+def is_known_model(name: str) -> bool:
+    """Return whether a route is in the price list, or is named like a model that services host."""
+    if _OWN_MODEL.search(name):
+        return True
+    with suppress(Exception):  # the price list is missing, or fails
+        return _find_model(name, is_bedrock=False) is not None
+    return False
+
+
 @cache
 def load_list_prices() -> Any:  # noqa: ANN401 - the module
     """Return genai-prices, or None. Loading takes up to a second, so it is done before any request."""

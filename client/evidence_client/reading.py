@@ -9,6 +9,7 @@ import json
 import sys
 import time
 from contextlib import suppress
+from itertools import takewhile
 from typing import Any, Final, SupportsFloat
 
 from evidence_client import errors, frameworks
@@ -21,6 +22,8 @@ _SNAPSHOTS: Final = ("current_message_snapshot", "current_completion_snapshot")
 _COLLECTED: Final = ("ParsedMessage", "ParsedBetaMessage", "ParsedChatCompletion")
 """The classes that the SDKs' stream helpers return from `get_final_…`, even if the stream was cut."""
 _FIRST_ERROR_STATUS: Final = 400
+_SHORTEST_CALL_S: Final = 0.001
+"""A response that is passed this soon after another was already there, as after `asyncio.gather`."""
 
 
 class ReplyReader:
@@ -36,7 +39,7 @@ class ReplyReader:
         """The model of steps that name none."""
         self.is_failure = False
         """Whether the reader only stands for a call that raised an error, and has read nothing."""
-        self.handled_error = id(sys.exc_info()[1])
+        self.handled_error = errors.identify(sys.exc_info()[1])
         """Identifies the error that the service was handling when it passed the response."""
         self.protocol: ModelProtocol | None = None
         self.framework: frameworks.Framework | None = None
@@ -50,6 +53,8 @@ class ReplyReader:
         """Whether the service was given an `ObservedStream` in place of the original stream, and still has it."""
         self.was_interrupted = False
         """Whether its task was cancelled while reading the stream."""
+        self.began_at: float | None = None
+        """When its first call began, at the earliest; None if that is unknown."""
         self.first_token_at: float | None = None
         self.last_chunk_at: float | None = None
         """When the service got its latest chunk; None while it waits for the next chunk."""
@@ -79,7 +84,29 @@ class ReplyReader:
     @property
     def awaits_error(self) -> bool:
         """Whether the latest call has gone wrong without raising an error so far, like a response with status 500."""
-        return not self._has_raised and (self.reply.failed or (self.is_unfinished and self.ended_at is None))
+        has_broken_off = self.is_unfinished and (self.ended_at is None or self.was_interrupted)
+        return not self._has_raised and (self.reply.failed or has_broken_off)
+
+    @property
+    def read_at(self) -> float | None:
+        """When the response or the stream ended, or else when its latest chunk arrived."""
+        return self.ended_at or self.last_chunk_at
+
+    def latency_ms(self, reply: ModelReply) -> float | None:
+        """Return how long one of the calls took; None if that is unknown, as for the calls in an agent's result."""
+        steps = self.replies.steps
+        if len(steps) == 1 and not self.replies.helpers:
+            began_at, ended_at = self.began_at, None if self.was_dropped else self.read_at
+        elif reply.last_seen_at is None:
+            return None
+        else:
+            earlier = [*takewhile(lambda step: step is not reply, steps)]
+            began_at = earlier[-1].last_seen_at if earlier else self.began_at
+            ended_at = reply.last_seen_at
+
+        if began_at is None or ended_at is None or ended_at - began_at < _SHORTEST_CALL_S:
+            return None
+        return round((ended_at - began_at) * 1000, 3)
 
     def ending_of(self, reply: ModelReply) -> str | None:
         """Return the `ending` of one of the calls, as `evidence.calls` has it; None if it was answered."""
@@ -216,13 +243,16 @@ class ReplyReader:
         if part is None:  # an error, or an item that the service has added to the stream
             is_chat_error = protocol is chat and bool(get(item, "error"))
             self.reply.failed |= is_chat_error or get(item, "type") == "error"
-        elif part == "response" and self._has_whole_items and protocol is not gemini:
+            return
+
+        if part == "response" and self._has_whole_items and protocol is not gemini:
             _read_whole(item, protocol, self.replies.begin())
             self.read_gateway(item)
         elif protocol.begins_call(item, self.reply):
             protocol.read_chunk(item, self.replies.begin())
         else:
             protocol.read_chunk(item, self.reply)
+        self.reply.last_seen_at = time.perf_counter()
 
     def _read_response(self, response: object, protocol: ModelProtocol | None) -> None:
         if protocol is None:

@@ -99,6 +99,8 @@ class ModelReply:
     error_type: str | None = None
     """Why the call failed: an error's class, an HTTP status or a finish reason."""
     fell_back: bool = False
+    last_seen_at: float | None = None
+    """For one of several calls in a stream or a tool runner: when its latest part arrived, on a monotonic clock."""
 
     @property
     def is_empty(self) -> bool:

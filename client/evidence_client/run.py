@@ -113,7 +113,7 @@ class Run:
         """Measure the model's response, and return it. For a stream, read the returned stream, not the original.
 
         The model comes from the response; prompt version and retrieval profile default to the assigned values. `cost`
-        replaces the computed price.
+        replaces the computed price; 0 declares the call free.
         """
         return self._measure(response, cost, Route(None, prompt_version, retrieval_profile))
 
@@ -168,15 +168,16 @@ class Run:
         """
         if self._is_open():
             self._call.report(Route(model_route, prompt_version, retrieval_profile))
+            self._call.is_executed = True
 
     @never_raises
     def fell_back(
         self, *, model_route: str, prompt_version: str | None = None, retrieval_profile: str | None = None
     ) -> None:
-        """Report the fallback that ran instead of the assigned route. An error being handled is a failed call."""
+        """Report the fallback that ran instead of the assigned route. An error being handled may be a failed call."""
         if self._is_open():
             if isinstance(error := sys.exc_info()[1], Exception):
-                self._call.add_error(error, self.promised)
+                self._call.infer_error(error, self.promised)
             self._call.report_fallback(Route(model_route, prompt_version, retrieval_profile))
 
     @never_raises
@@ -239,7 +240,7 @@ class Run:
             return
 
         if isinstance(error, Exception):
-            call.add_error(error, self.promised)
+            call.infer_error(error, self.promised)
             errors.release(error)
         call.raised = None if errors.finish_reason(error) else kind
         call.is_measured |= _would_measure(trace)
@@ -321,7 +322,9 @@ class Run:
             groups.setdefault(request_id, []).append(assignment)
         return groups
 
-    def _measure(self, response: Response, cost: SupportsFloat | None, route: Route | None) -> Response:
+    def _measure(
+        self, response: Response, cost: SupportsFloat | None, route: Route | None, began_at: float | None = None
+    ) -> Response:
         """Read a response, stream or coroutine; `route` is None for a helper call."""
         try:
             if inspect.iscoroutine(response):
@@ -336,6 +339,7 @@ class Run:
             else:
                 reader = call.add_answer(response, route, self.promised)
             reader.cost = cost
+            reader.began_at = began_at or reader.began_at
             on_end = partial(self._on_stream_end, call, reader, type(response))
             if (observed := observe(response, reader, on_end)) is not None:
                 return cast("Response", observed)
@@ -349,17 +353,18 @@ class Run:
     async def _measure_later(
         self, pending: Awaitable[object], cost: SupportsFloat | None, route: Route | None
     ) -> object:
+        began_at = time.perf_counter()
         try:
             response = await pending
         except Exception as error:
-            self._add_error(error, is_helper=route is None)
+            self._add_error(error, began_at, is_helper=route is None)
             raise
-        return self._measure(response, cost, route)
+        return self._measure(response, cost, route, began_at)
 
     @never_raises
-    def _add_error(self, error: Exception, *, is_helper: bool) -> None:
+    def _add_error(self, error: Exception, began_at: float, *, is_helper: bool) -> None:
         if self._entered:
-            self._call.add_error(error, self.promised, is_helper=is_helper)
+            self._call.add_error(error, self.promised, is_helper=is_helper, began_at=began_at)
 
     def _bill_handled_error(self, response: object) -> None:
         """Record the response in an error of OpenAI's `parse`, if the service passes another one while handling it."""

@@ -116,5 +116,6 @@ def _note_final_message(stream: object, message: object) -> object:
 
 def _read_message(message: object, reply: ModelReply) -> None:
     messages.read_response(message, reply)
+    reply.last_seen_at = time.perf_counter()
     if reply.reason is None:
         reply.note_cut()

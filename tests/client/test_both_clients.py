@@ -112,6 +112,7 @@ def assert_published(events, name, *, is_ai_sdk=False):
     assert (calls and [*map(describe, calls)]) == expected_calls(name, sees_retries=is_ai_sdk)
     for total in ("inputTokens", "outputTokens", "estimatedCost") if calls else ():
         assert sum(call.get(total, 0) for call in calls) == pytest.approx(outcome.get(total, 0))
+    assert sum(call.get("latencyMs", 0) for call in calls or ()) <= outcome["latencyMs"] + 1
     assert exposure.pop("userRequestId") == outcome.pop("userRequestId") == exposure["eventId"]
     assert outcome.pop("eventId") == exposure.pop("eventId") + ".call"
     assert exposure.pop("timestamp") <= outcome.pop("timestamp")
