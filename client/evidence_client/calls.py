@@ -8,7 +8,7 @@ from itertools import takewhile
 from typing import Final
 
 from evidence_client import errors
-from evidence_client.assignments import Route
+from evidence_client.assignments import AssignmentList, Route, promised_route
 from evidence_client.bills import Bill
 from evidence_client.events import MAX_LISTED_CALLS, NOT_USED, Body
 from evidence_client.prices import Prices, is_known_model
@@ -293,7 +293,7 @@ class CallState:
             return None
         return next((model for model in models if not _is_same_model(model, promised.model_route)), None)
 
-    def bill(self, prices: Prices | None, promised: Route) -> Bill:
+    def bill(self, prices: Prices | None, assignments: AssignmentList) -> Bill:
         bill = Bill(prices, has_cache_hit=self.is_cached)
         route = self.reported.model_route if self.reported else None
         stated_reader = self.answer_reader if self.names_model else None
@@ -305,7 +305,8 @@ class CallState:
 
         has_unread_answer = self.names_model and self.answer_reader is None and route != CACHE
         if route and has_unread_answer and not (self.failed or self.raised):
-            if route == promised.model_route or is_known_model(route):  # and not, say, an FAQ or an apology
+            # Other routes, such as an FAQ or an apology, are no calls.
+            if route == promised_route(assignments).model_route or is_known_model(route):
                 bill.add_unread(route)
             else:
                 bill.count_failed_steps()

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Final, SupportsFloat
 
 from evidence_client import events, heartbeats
-from evidence_client.assignments import Assignment, AssignmentList, Route, as_list, promised_route
+from evidence_client.assignments import Assignment, AssignmentList, Route, as_list
 from evidence_client.calls import CallState
 from evidence_client.events import InvalidEvent, Kind, Metrics, TooLarge
 from evidence_client.guard import never_raises
@@ -196,7 +196,7 @@ class Evidence:
 
     def _record_calls(self, exposed: list[tuple[Assignment, str | None]], call: CallState, *, hedged: bool) -> None:
         """Publish a run's call outcome for each assignment, with the request ID of that assignment's exposure."""
-        bill = call.bill(self._prices, promised_route([assignment for assignment, _ in exposed]))
+        bill = call.bill(self._prices, [assignment for assignment, _ in exposed])
         values = events.validate_metrics(call.measure(bill), self._optional)
         if hedged and call.failed:  # otherwise this failure would count, even if another hedge has answered
             values["hedged"] = True

@@ -239,20 +239,22 @@ class ReplyReader:
         self.replies.steps = turns
 
     def _read_protocol_item(self, item: object, protocol: ModelProtocol) -> None:
+        reply = self.reply
         part = protocol.classify(item)
         if part is None:  # an error, or an item that the service has added to the stream
             is_chat_error = protocol is chat and bool(get(item, "error"))
-            self.reply.failed |= is_chat_error or get(item, "type") == "error"
+            reply.failed |= is_chat_error or get(item, "type") == "error"
             return
 
         if part == "response" and self._has_whole_items and protocol is not gemini:
-            _read_whole(item, protocol, self.replies.begin())
+            reply = self.replies.begin()
+            _read_whole(item, protocol, reply)
             self.read_gateway(item)
-        elif protocol.begins_call(item, self.reply):
-            protocol.read_chunk(item, self.replies.begin())
         else:
-            protocol.read_chunk(item, self.reply)
-        self.reply.last_seen_at = time.perf_counter()
+            if protocol.begins_call(item, reply):
+                reply = self.replies.begin()
+            protocol.read_chunk(item, reply)
+        reply.last_seen_at = time.perf_counter()
 
     def _read_response(self, response: object, protocol: ModelProtocol | None) -> None:
         if protocol is None:

@@ -80,7 +80,7 @@ def start_times(calls: pa.Table, attempt: Integers, began: Integers, ended: Inte
 def _to_microseconds(milliseconds: pa.ChunkedArray) -> Integers:
     """Return durations from 0 to an hour; 0 for null."""
     limited = np.clip(milliseconds.fill_null(0).to_numpy(), 0, HOUR / 1000)
-    return np.rint(limited * 1000).astype(np.int64)
+    return np.asarray(np.rint(limited * 1000), np.int64)
 
 
 def _fit_to_totals(cost: Floats, failed: Booleans, number: Integers, totals: Floats) -> Floats:

@@ -87,7 +87,7 @@ async def call(name):
     return RESPONSES.get(name)
 
 
-async def play(run, action, name=None):
+async def play(run, action, name=None):  # noqa: C901 - one case per action
     match action:
         case "answered":
             run.answered(await call(name))
@@ -135,7 +135,8 @@ def assert_outcome(outcome, example):
     calls = outcome.get("evidence.calls")
     assert (None if calls is None else describe(calls)) == example.calls
     assert outcome.get("estimatedCost") == example.cost
-    assert outcome.get("freeCall") == (example.cost == 0 and "gateways_zero" not in example.steps or None)
+    is_free = example.cost == 0 and "gateways_zero" not in example.steps
+    assert outcome.get("freeCall") == (is_free or None)
 
     latencies = [call["latencyMs"] for call in calls or () if "latencyMs" in call]
     assert all(PAUSE_MS <= latency <= outcome["latencyMs"] for latency in latencies)
