@@ -198,14 +198,13 @@ def test_events_beyond_the_queue_limits_are_dropped(bounds: dict[str, Any]) -> N
 def test_a_partition_without_a_leader_does_not_block_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("evidence_client.kafka.BACKLOG_S", 0)
     with mock_brokers(["exposures", "outcomes"], [], 0, without_leader=["exposures"]) as bootstrap:
-        publisher = KafkaPublisher({"bootstrap.servers": bootstrap}, max_messages=100)
-        for number in range(1, 301):
+        publisher = KafkaPublisher({"bootstrap.servers": bootstrap}, max_messages=20)
+        for number in range(1, 41):
             assert publisher.publish(Message("exposure", b"stuck", b"{}"))
             assert publisher.publish(message(number))
-            until(lambda: publisher.counts().queued < 95)
-        until(lambda: publisher.counts().acknowledged >= 300)
+            until(lambda: publisher.counts().acknowledged == number and publisher.counts().queued < 19)  # noqa: B023
         assert set(publisher.counts().dropped) == {"queue_full"}
-        assert publisher.close(0) > 50
+        assert publisher.close(0) > 10
 
 
 @pytest.mark.slow
