@@ -340,8 +340,6 @@ def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
         actual = row[name]
         if name == "value" and is_rewritten_record(actual, expected_row):
             continue
-        if name == "is_dead_letter" and actual and row["reason"] == "no_exposure" and row["user_request_id"]:
-            continue  # up to version 0.15.0, late feedback was a dead letter
         is_right = are_equal_metrics(actual, expected) if name == "metrics" else actual == expected
         if not is_right and not _PSEUDONYM.search(repr(actual)):
             yield f"{name} is {_abbreviate(actual)}, should be {_abbreviate(expected)}"

@@ -2,10 +2,8 @@
 
 import json
 
-import numpy as np
 import pytest
 
-from pipeline.join import dead_letters
 from sinks.committing.lineage import open_lake
 from tests.support.lake.auditing import audited
 from tests.support.pipeline.lab import Lab, exposure, outcome
@@ -40,8 +38,5 @@ def test_feedback_that_names_its_request_is_no_dead_letter():
 
 
 @pytest.mark.slow
-def test_the_audit_accepts_late_feedback_with_and_without_a_dead_letter(monkeypatch):
-    assert audited(lab_with_late_events()).clean
-
-    monkeypatch.setattr(dead_letters, "_is_feedback", lambda events, _: np.zeros(len(events), np.bool_))  # as in 0.15.0
+def test_the_audit_accepts_late_feedback_without_a_dead_letter():
     assert audited(lab_with_late_events()).clean
