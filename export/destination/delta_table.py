@@ -3,7 +3,7 @@
 import json
 import re
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -80,13 +80,7 @@ class DeltaFiles:
 
     def files(self) -> dict[str, TableFile]:
         """See `Table.files`. A listed file that is missing or truncated has no digest, so it is written again."""
-        stored = self._list()
-        log_files = {name: file for name, file in stored.items() if name.startswith(_LOG)}
-        if not log_files or log_files != self._log_files:
-            with self._translated_errors():
-                self._listed = _listed_files(self._open_log())
-            self._log_files = log_files
-            stored = self._list()  # the log may have become newer than the listing
+        stored = self._refresh()
         return {
             key: file if name in stored and stored[name].size == size else TableFile("", 0)
             for key, (name, size, file) in self._listed.items()
@@ -99,19 +93,15 @@ class DeltaFiles:
 
     def foreign(self) -> list[str]:
         """See `Table.foreign`. Readers of the log never see these files."""
-        self.files()
-        return sorted(
-            name
-            for name in self._list().keys() - self._listed.keys()
-            if _ROWS_FILE.fullmatch(name) and not _NAME.fullmatch(name)
-        )
+        unlisted = self._unlisted(self._refresh())
+        return sorted(name for name in unlisted if _ROWS_FILE.fullmatch(name) and not _NAME.fullmatch(name))
 
     def conflicts(self) -> list[str]:
         """See `Table.conflicts`. These are the files of a user's own table, which a round would replace and delete.
 
         A table is an export's if it has a file of an export. After `OPTIMIZE` and `VACUUM`, only its log shows that.
         """
-        names = sorted(self._list())
+        names = sorted(name for name in self._list() if not name.endswith(GUARDS))
         if any(map(_NAME.fullmatch, names)):
             return []
         with self._translated_errors():
@@ -141,7 +131,11 @@ class DeltaFiles:
         It deletes these at once in any case, because the log forgets a removed file after 45 minutes.
         """
         with self._uploading:
-            stored = self._list().keys()
+            stored = self._refresh().keys()
+            self._add_guards(stored)
+            if not self._unlisted(stored):
+                return
+
             with self._translated_errors():
                 log = self._open_log()
                 removed = {*log.vacuum(0, enforce_retention_duration=False)}  # `vacuum` only lists files
@@ -155,7 +149,23 @@ class DeltaFiles:
                 uploads = filter(None, map(_NAME.fullmatch, stored))
                 unused.update(upload[0] for upload in uploads if (upload["key"], upload["digest"]) not in current)
             self._storage.delete(*map(self._path, unused & stored))
-            self._add_guards()
+
+    def _refresh(self) -> dict[str, ListedFile]:
+        """List the table's folder, and read the log if it has changed."""
+        stored = self._list()
+        log_files = {name: file for name, file in stored.items() if name.startswith(_LOG)}
+        if log_files and log_files == self._log_files:
+            return stored
+
+        with self._translated_errors():
+            self._listed = _listed_files(self._open_log())
+        self._log_files = log_files
+        return self._list()  # the log may have become newer than the listing
+
+    def _unlisted(self, stored: Iterable[str]) -> set[str]:
+        """Return the files that no reader of the log's newest version needs."""
+        names = {name for name in stored if not name.startswith(_LOG) and not name.endswith(GUARDS)}
+        return names - {file.name for file in self._listed.values()}
 
     def _commit(self, added: list[_Listed], replaced: set[str]) -> None:
         """Raise CommitFailedError if the log has changed since it was read.
@@ -188,7 +198,7 @@ class DeltaFiles:
         """Return the newest version of the log. Create the log if there is none."""
         if not self._is_upgraded:
             _retry_conflicts(self._upgrade_log)
-            self._add_guards()
+            self._add_guards(self._list())
             self._is_upgraded = True
         return find_log(self._location) or create_log(self._location, self._schema, self._partition_by, _PROPERTIES)
 
@@ -224,15 +234,13 @@ class DeltaFiles:
         return {}
 
     def _list(self) -> dict[str, ListedFile]:
-        return {
-            name: file for name, file in list_files(self._place, self.spec.name).items() if not name.endswith(GUARDS)
-        }
+        return list_files(self._place, self.spec.name)
 
-    def _add_guards(self) -> None:
+    def _add_guards(self, stored: Collection[str]) -> None:
         in_a_day = [f"dt=1970-01-01/{GUARDS[0]}"] if self.spec.is_daily else []  # for patterns such as dt=*/*.parquet
-        for name in map(self._path, [*GUARDS, *in_a_day]):
-            if not self._storage.exists(name):
-                self._storage.replace(name, _GUARD)
+        for name in [*GUARDS, *in_a_day]:
+            if name not in stored:
+                self._storage.replace(self._path(name), _GUARD)
 
     def _path(self, name: str) -> str:
         return f"{self.spec.name}/{name}"

@@ -10,8 +10,10 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 from contracts.errors import SettingsError, StorageUnavailable
+from export.destination import delta_table
 from export.destination.cache_file import CACHE_FOLDER
 from export.specs import TABLES
+from sinks.maintenance.delta_log import find_log
 from sinks.storage import open_storage
 from tests.support.commands import run_here
 from tests.support.exported_tables import Exported, files_of_rows, forget, old_marker
@@ -167,3 +169,19 @@ def test_a_table_that_has_only_another_writer_s_files_is_continued(exported):
     table.vacuum(0, dry_run=False, enforce_retention_duration=False)
     assert exported.anew().run()
     assert exported.ask("SELECT count(*) FROM units") == [(4,)]
+
+
+def test_tidying_opens_only_the_logs_of_tables_with_unlisted_files(exported, monkeypatch):
+    destination = exported.export.destination
+    destination.delete_unused(at_once=True)
+    opened = []
+    monkeypatch.setattr(delta_table, "find_log", lambda location: opened.append(location) or find_log(location))
+
+    destination.delete_unused()
+    assert opened == []
+
+    upload = exported.folder / "results" / "results.00.00.parquet"
+    upload.write_bytes(b"left by a killed export")
+    destination.delete_unused(at_once=True)
+    assert opened == [str(upload.parent)]
+    assert not upload.exists()
