@@ -21,10 +21,11 @@ from export.hours.hour_plan import Damage, HourPlan, hours_to_read, is_current
 from export.hours.tables import EVENTS_TABLE, FromCalls, FromLake, HourlyTable
 from export.index.lake_index import StartTimer
 from export.index.record_hashes import find_overused
-from export.rows.call_reader import CallReader, Shares, UnreadableHour
+from export.rows.call_reader import CallReader, UnreadableHour
 from export.rows.call_tables import call_tables
 from export.rows.calls import CallPiece
 from export.rows.hour_rows import divide_by_hour
+from export.rows.shares import Shares
 from export.specs import EVENTS, TableSpec
 from sinks.formats.arrays import DictionaryColumn
 from sinks.storage import open_storage
@@ -188,8 +189,7 @@ class HourWriter:
         known = self.plan.known
         overused = self.plan.overused
         reader = CallReader(read_hour, known.rules, partial(find_overused, overused) if len(overused) else None)
-        records = sum(known.counts(table.part).get(hour, 0) for hour in hours)
-        return reader.read(hours, self._hours_to_read(table, hours), records, scratch), not outdated
+        return reader.read(hours, self._hours_to_read(table, hours), scratch), not outdated
 
     def _with_earlier_rows(
         self, spec: TableSpec, pieces: Iterable[pa.Table], hour: int, damage: Damage

@@ -1,10 +1,9 @@
 """Reads calls from files of `events_once`, where copies and corrections are already resolved."""
 
-import pickle
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -21,9 +20,9 @@ from export.rows.call_rows import TEXTS
 from export.rows.calls import CallPiece, Outcomes
 from export.rows.request_rows import COPIED
 from export.rows.request_rules import NO_FLAG, NUMBERS, CallRecords, Reports, RequestRules, Trait
+from export.rows.shares import Shares
 from export.specs import EVENTS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
-from sinks.storage.temporary import translate_temporary_file_errors
 from unit_metrics.kernel.arrays import NEVER, hash_texts, is_set
 from unit_metrics.kernel.bills import pack_tokens
 from unit_metrics.kernel.call_outcomes import OutcomePreference, read_outcome_columns
@@ -40,17 +39,12 @@ from unit_metrics.kernel.duplicates import rank_versions
 from unit_metrics.kernel.event_readings import known_costs
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 
-RECORDS_PER_SHARE: Final = 1_000_000
-"""More records are divided by their units, and wait in temporary files. Each record is read only once."""
-
 _OF_ATTEMPTS: Final = [*dict.fromkeys([*COPIED, *TEXTS])]
 _READ: Final = [
     *_OF_ATTEMPTS,
     *("kind", "event", "event_time", "values", "listed_calls", "fallback_used", "failed", "cancelled", "offset"),
 ]
 _REPEATED: Final = ["flag_key", "variation", "kind", "event", "contract_version", *ROUTE_COLUMNS]
-
-_T = TypeVar("_T")
 
 
 class UnreadableHour(EvidenceError):
@@ -59,33 +53,6 @@ class UnreadableHour(EvidenceError):
     def __init__(self, hour: int) -> None:
         super().__init__(f"cannot read the file of events_once for {format_time(hour * HOUR)}; delete it")
         self.hour = hour
-
-
-class Shares(Generic[_T]):
-    """Divides pieces of data into shares, which wait in temporary files. Iterate over it for each share's pieces."""
-
-    def __init__(self, prefix: Path, count: int) -> None:
-        self.count = count
-        self._prefix = prefix
-        self._pieces = 0
-
-    def add(self, piece: _T, select: Callable[[_T, int, int], _T]) -> None:
-        """Store a piece. `select` returns its part in one share, given the share's number and the number of shares."""
-        for share in range(self.count):
-            part = piece if self.count == 1 else select(piece, share, self.count)
-            with translate_temporary_file_errors(), self._path(share, self._pieces).open("wb") as file:
-                pickle.dump(part, file, pickle.HIGHEST_PROTOCOL)
-        self._pieces += 1
-
-    def __iter__(self) -> Iterator[list[_T]]:
-        for share in range(self.count if self._pieces else 0):
-            paths = [self._path(share, piece) for piece in range(self._pieces)]
-            yield [pickle.loads(path.read_bytes()) for path in paths]  # noqa: S301 - this process wrote them
-            for path in paths:
-                path.unlink()
-
-    def _path(self, share: int, piece: int) -> Path:
-        return Path(f"{self._prefix}-{share}-{piece}")
 
 
 @dataclass(frozen=True)
@@ -97,14 +64,14 @@ class CallReader:
     find_overused: Callable[[CallRecords], tuple[Booleans, Booleans]] | None = None
     """Says which events' `request_key`, and which events' `named_request`, is in too many hours to link them."""
 
-    def read(self, hours: Collection[int], context: Collection[int], records: int, scratch: Path) -> Shares[CallPiece]:
-        """Read the calls of some hours, which have this many records, and divide them by their units.
+    def read(self, hours: Collection[int], context: Collection[int], scratch: Path) -> Shares[CallPiece]:
+        """Read the calls of some hours, and divide them by their units.
 
         Units with a call in these hours also get their calls of the hours in `context`. Raises UnreadableHour.
         """
-        shares = Shares[CallPiece](scratch / "calls", records // RECORDS_PER_SHARE + 1)
+        shares = Shares[CallPiece](scratch / "calls", CallPiece.share)
         for piece in self._read_pieces(hours, sorted({*context} - {*hours})):
-            shares.add(piece, CallPiece.share)
+            shares.add(piece, len(piece.attempts) + len(piece.outcomes), piece.reports["listed_calls"])
         return shares
 
     def _read_pieces(self, hours: Iterable[int], others: Sequence[int]) -> Iterator[CallPiece]:

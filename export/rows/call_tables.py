@@ -7,12 +7,12 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import HOUR
-from export.rows.call_reader import Shares
 from export.rows.call_rows import call_rows, describe_attempts, hash_outcomes
 from export.rows.calls import CallPiece, Calls
 from export.rows.file_rows import hours_of_rows
 from export.rows.request_rows import request_rows
 from export.rows.request_rules import RequestRules
+from export.rows.shares import Shares
 from export.specs import MODEL_CALLS, REQUESTS, TableSpec
 from unit_metrics.kernel.arrays import hash_rows
 
@@ -21,14 +21,15 @@ def call_tables(
     by_unit: Shares[CallPiece], hours: Collection[int], rules: Mapping[str, RequestRules], scratch: Path
 ) -> Iterator[tuple[TableSpec, Iterable[pa.RecordBatch]]]:
     """Yield each table with its rows of some hours. Read a table's rows before the next table."""
-    by_time = Shares[pa.Table](scratch / "attempts", by_unit.count)
+    by_time = Shares[pa.Table](scratch / "attempts", _share_by_time)
     paired = [np.empty(0, np.int64)]
 
     def read_requests() -> Iterator[pa.RecordBatch]:
         for calls in (Calls.of(pieces, rules) for pieces in by_unit):
             paired.append(hash_outcomes(calls.outcomes.at(calls.attempt >= 0)))
             attempts = describe_attempts(calls)
-            by_time.add(_in_hours(attempts, np.maximum(attempts["time"].to_numpy() // HOUR, 1), hours), _share_by_time)
+            attempts = _in_hours(attempts, np.maximum(attempts["time"].to_numpy() // HOUR, 1), hours)
+            by_time.add(attempts, 2 * len(attempts), attempts["lists"])  # most have an exposure and an outcome
             del attempts
             requests = request_rows(calls)
             yield from _in_hours(requests, hours_of_rows(requests), hours).to_batches()

@@ -14,7 +14,6 @@ from export import export
 from export.destination.cache_file import CACHE_FOLDER
 from export.hours import backlog
 from export.index import lake_index, recent_subjects, shards
-from export.rows import call_reader
 from export.specs import EVENTS, FACTS
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
@@ -224,7 +223,7 @@ def test_daily_tables_equal_the_views_at_both_speeds(tmp_path, seed, has_time, m
     monkeypatch.setattr(lake_index, "SWEEP_INTERVAL", 0)
     monkeypatch.setattr(lake_index, "SWEEP_PAUSE_FACTOR", 0)
     monkeypatch.setattr(backlog, "RECORDS_PER_QUERY", 40)
-    monkeypatch.setattr(call_reader, "RECORDS_PER_SHARE", 25)
+    monkeypatch.setattr("export.rows.shares.RECORDS_PER_SHARE", 25)
     monkeypatch.setattr(shards, "RECORDS_PER_COMPARISON", 50)
     history = History(tmp_path / "lake", seed)
     kept = Exported(history.play, tmp_path / "kept", ("parquet", "delta")[seed % 2])

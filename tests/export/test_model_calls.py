@@ -16,7 +16,6 @@ from contracts.flags import Route, load_contract
 from contracts.wire.markers import VERSION_MARKER
 from export.hours import backlog
 from export.index.links import MAX_REQUEST_HOURS
-from export.rows import call_reader
 from export.rows.calls import Calls
 from export.rows.listed_calls import read_listed
 from export.rows.request_rules import RequestRules
@@ -318,7 +317,7 @@ def draw_request(chance, service, number):
 @pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(int(os.environ.get("HYPOTHESIS_EXAMPLES", "20")) // 10))
 def test_kept_calls_equal_a_new_export_and_end_with_the_true_costs(tmp_path, seed, monkeypatch):
-    monkeypatch.setattr(call_reader, "RECORDS_PER_SHARE", 8)
+    monkeypatch.setattr("export.rows.shares.RECORDS_PER_SHARE", 8)
     monkeypatch.setattr(backlog, "RECORDS_PER_QUERY", 20)
     chance = random.Random(seed)
     service = Service(tmp_path, ("parquet", "delta")[seed % 2])

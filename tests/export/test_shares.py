@@ -1,0 +1,24 @@
+"""The size of a share follows the calls that its records list."""
+
+import json
+
+import pyarrow as pa
+import pytest
+
+from export.rows import shares
+
+CALL = {"model": "a", "inputTokens": 4000, "outputTokens": 400, "estimatedCost": 0.01}
+
+
+@pytest.mark.parametrize(("listed", "fewest", "most"), [(0, 1, 1), (25, 12, 18)])
+def test_records_with_lists_need_more_shares(tmp_path, monkeypatch, listed, fewest, most):
+    monkeypatch.setattr(shares, "RECORDS_PER_SHARE", 1_000)
+    divided = shares.Shares(tmp_path / "share", lambda piece, share, count: piece[share::count])
+    lists = pa.chunked_array([[json.dumps([CALL] * listed) if listed else None] * 300], pa.string())
+    for first in (0, 300):
+        divided.add(range(first, first + 300), 300, lists)
+
+    read = [[number for piece in pieces for number in piece] for pieces in divided]
+    assert fewest <= len(read) <= most
+    assert sorted(number for share in read for number in share) == [*range(600)]
+    assert not [*tmp_path.iterdir()]
