@@ -1,6 +1,6 @@
 """The history of `evidence import --local` in a lake: the files, the options, and any unresolved questions."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 from uuid import uuid4
 
@@ -61,9 +61,9 @@ def write_import(storage: Storage, record: ImportRecord) -> None:
         number += 1
 
 
-def import_findings(storage: Storage, flag_key: str) -> ImportFindings | None:
+def import_findings(imports: Iterable[ImportRecord], flag_key: str) -> ImportFindings | None:
     """Return the unresolved findings of a flag's imports; None if the flag was not imported."""
-    records = [record for record in read_imports(storage) if flag_key in record.flags]
+    records = [record for record in imports if flag_key in record.flags]
     # Keeps the newest findings for each set of files.
     parts = {frozenset(record.files.values()): record.findings for record in records}.values()
     if not parts:

@@ -143,25 +143,51 @@ def take_snapshot(
 
 def list_snapshot(storage: Storage, flag: str | None, longest_window: Duration = 0, since: Instant = 0) -> LakeSnapshot:
     """Like `take_snapshot`, but do not look for the files. Narrow the snapshot, and then call `locate_files`."""
-    manifests = newest_manifests(storage)
-    contracts = stored_contracts(storage, manifests, flag)
-    listed = _list_files(storage, manifests)
-    segments = [(manifest, segment) for manifest in manifests for segment in manifest.segments]
+    return LakeListing(storage, flag).snapshot(flag, longest_window, since)
 
-    if flag is None:
-        files = _as_files(listed)
-    elif contracts:
-        segments = [(manifest, segment) for manifest, segment in segments if flag in segment.flags]
-        window = max(longest_window, *map(longest_window_of, contracts))
-        recent = listed.filter(_is_since(since))
-        files = _select_files(recent, flag, known_flag_keys(manifests), [segment for _, segment in segments], window)
-    else:
-        known = sorted({contract.flag_key for contract in stored_contracts(storage, manifests)})
-        raise UnknownFlag(f"the lake has no flag {flag}; it has: {', '.join(known) or 'none'}")
 
-    unaccounted = _count_unaccounted(manifests, listed)
-    numbers = _read_epochs(storage, manifests, contracts)
-    return LakeSnapshot(flag, manifests, contracts, files, segments, (), unaccounted, epochs=numbers)
+class LakeListing:
+    """The lake's manifests, contracts and file names, which are read once for the snapshots of many flags."""
+
+    def __init__(self, storage: Storage, only_flag: str | None = None) -> None:
+        self._storage = storage
+        self.manifests = newest_manifests(storage)
+        self.contracts = stored_contracts(storage, self.manifests, only_flag)
+        self._files = _list_files(storage, self.manifests)
+        self._unaccounted = _count_unaccounted(self.manifests, self._files)
+        self._segments = [(manifest, segment) for manifest in self.manifests for segment in manifest.segments]
+        self._versions: dict[str | None, list[Contract]] = {None: self.contracts}
+        for contract in self.contracts:
+            self._versions.setdefault(contract.flag_key, []).append(contract)
+
+    def snapshot(self, flag: str | None, longest_window: Duration = 0, since: Instant = 0) -> LakeSnapshot:
+        """See `list_snapshot`."""
+        if flag not in self._versions:
+            known = sorted({contract.flag_key for contract in stored_contracts(self._storage, self.manifests)})
+            raise UnknownFlag(f"the lake has no flag {flag}; it has: {', '.join(known) or 'none'}")
+
+        contracts = self._versions[flag]
+        segments = [
+            (manifest, segment) for manifest, segment in self._segments if flag is None or flag in segment.flags
+        ]
+        if flag is None:
+            files = _as_files(self._files)
+        else:
+            window = max(longest_window, *map(longest_window_of, contracts))
+            recent = self._files.filter(_is_since(since)) if since else self._files
+            files = _select_files(recent, flag, self._has_unknown_flag, [segment for _, segment in segments], window)
+
+        numbers = _read_epochs(self._storage, self.manifests, contracts)
+        return LakeSnapshot(flag, self.manifests, contracts, files, segments, (), self._unaccounted, epochs=numbers)
+
+    @cached_property
+    def _has_unknown_flag(self) -> pc.Expression:
+        """A filter that selects the files with rejected records of a flag that has had no valid event."""
+        known_tags = {*map(flag_tag, known_flag_keys(self.manifests))}
+        is_refused = pc.field("table") == "refused"
+        refused_tags = self._files.filter(is_refused)["flag_tags"].drop_null().unique().to_pylist()
+        with_unknown_flag = [tags for tags in refused_tags if not known_tags.issuperset(split_tags(tags))]
+        return is_refused & pc.field("flag_tags").isin(pa.array(with_unknown_flag, pa.string()))
 
 
 def locate_files(storage: Storage, snapshot: LakeSnapshot) -> LakeSnapshot:
@@ -311,7 +337,11 @@ def _read_epochs(storage: Storage, manifests: Sequence[Manifest], contracts: Seq
     except FileNotFoundError as error:  # replaced since the listing
         raise missing_error(storage, [str(error.filename)]) from error
 
-    recorded = (manifest.first_windows or {} for manifest in manifests)
+    versions = {contract.version for contract in contracts}
+    recorded = (
+        {version: windows[version] for version in versions if version in windows}
+        for windows in (manifest.first_windows or {} for manifest in manifests)
+    )
     return epochs(contracts, merge_first_windows([in_files, *recorded]) or {})
 
 
@@ -362,7 +392,7 @@ def _as_files(listed: pa.Table) -> list[FileRef]:
 
 
 def _select_files(
-    listed: pa.Table, flag: str, known_flags: Iterable[str], segments: Iterable[SegmentRef], window: Duration
+    listed: pa.Table, flag: str, has_unknown_flag: pc.Expression, segments: Iterable[SegmentRef], window: Duration
 ) -> list[FileRef]:
     """Return the files with rows of a flag, and those with records of no known flag from the time that the flag ran."""
     has_flag = _may_have(flag) & (pc.field("table") != "unit_events")
@@ -375,13 +405,6 @@ def _select_files(
         return flag_files
     since = min(times) - _MARGIN
     until = max(times) + window + _MARGIN
-
-    known_tags = {*map(flag_tag, known_flags)}
-    refused_tags = listed.filter(pc.field("table") == "refused")["flag_tags"].drop_null().unique().to_pylist()
-    with_unknown_flag = [tags for tags in refused_tags if not known_tags.issuperset(split_tags(tags))]
-    has_unknown_flag = (pc.field("table") == "refused") & pc.field("flag_tags").isin(
-        pa.array(with_unknown_flag, pa.string())
-    )
 
     without_flag = _as_files(listed.filter(~has_flag & (_may_have(None) | has_unknown_flag)))
     return flag_files + [file for file in without_flag if _may_overlap(file, since, until)]

@@ -2,9 +2,10 @@
 
 import hashlib
 import re
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -16,8 +17,9 @@ from export.specs import RESULTS, SEGMENTS, UNIT_METRICS, UNITS
 from operations.readout_jobs.fingerprint import fingerprint_of, records_fingerprint
 from operations.readout_jobs.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs, choose_refresh
 from operations.readout_jobs.inputs import COST_PER_ROW
-from readout.observe.metadata import FlagMetadata
-from sinks.snapshot import LakeSnapshot
+from readout.observe.metadata import FlagMetadata, MetadataReader
+from sinks.snapshot import LakeListing, LakeSnapshot
+from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
 
 _MAX_NAME_LENGTH: Final = 60
@@ -65,18 +67,6 @@ class Experiment:
     """All that a readout of the flag depends on."""
     is_removed: bool
     """Whether it is the flag's last experiment, and no worker has a flag file with it any more."""
-
-    @classmethod
-    def all_of(cls, lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs, state: LakeState) -> list[Self]:
-        """Return the experiments of a flag, the oldest first."""
-        fingerprint = fingerprint_of(lake, snapshot, replace(inputs, stored=None))
-        # Segments get new names when workers merge them, also for the traffic of other flags.
-        fingerprint["segments"] = _record_offsets(snapshot), state.erasure
-
-        keys = _experiment_keys(snapshot.contracts)
-        newest = snapshot.contracts[-1]
-        is_removed = newest.flag_key in state.removed_flags or newest.experiment_key is None
-        return [cls(key, lake, snapshot, inputs, fingerprint, is_removed and key == keys[-1]) for key in keys]
 
     @property
     def flag_key(self) -> str:
@@ -141,15 +131,35 @@ class Experiment:
         )
 
 
-def _record_offsets(snapshot: LakeSnapshot) -> set[object]:
-    """Return the offsets of a flag's first and last records in each partition. They change with each new record."""
-    return {
-        (manifest.generation, manifest.partition, version, topic, *offsets)
-        for manifest in snapshot.manifests
-        for version, use in manifest.contracts.items()
-        if use.flag_key == snapshot.flag
-        for topic, offsets in use.offsets.items()
-    }
+class ExperimentReader:
+    """Lists the experiments of many flags. It reads what they share once, so its cost is linear in the flags."""
+
+    def __init__(self, lake: str, state: LakeState) -> None:
+        storage = open_storage(lake)
+        self._lake = lake
+        self._state = state
+        self.listing = LakeListing(storage)
+        self._metadata = MetadataReader(storage)
+
+        self._record_offsets = defaultdict[str, set[object]](set)
+        """The offsets of each flag's first and last records in each partition. They change with each new record."""
+        for manifest in self.listing.manifests:
+            for version, use in manifest.contracts.items():
+                for topic, offsets in use.offsets.items():
+                    position = manifest.generation, manifest.partition, version, topic, *offsets
+                    self._record_offsets[use.flag_key].add(position)
+
+    def of_flag(self, flag_key: str, inputs: ReadoutInputs) -> list[Experiment]:
+        """Return the experiments of a flag, the oldest first."""
+        lake = self._lake
+        snapshot = self.listing.snapshot(flag_key)
+        fingerprint = fingerprint_of(lake, snapshot, replace(inputs, stored=None), self._metadata.of_flag(flag_key))
+        # Segments get new names when workers merge them, also for the traffic of other flags.
+        fingerprint["segments"] = self._record_offsets[flag_key], self._state.erasure
+
+        keys = _experiment_keys(snapshot.contracts)
+        is_removed = flag_key in self._state.removed_flags or snapshot.contracts[-1].experiment_key is None
+        return [Experiment(key, lake, snapshot, inputs, fingerprint, is_removed and key == keys[-1]) for key in keys]
 
 
 def _metadata_before(metadata: FlagMetadata, until: Instant) -> list[object]:

@@ -13,7 +13,7 @@ from contracts.errors import EvidenceError, StorageUnavailable
 from contracts.times import to_datetime
 from export.comparisons import results_file
 from export.comparisons.comparison_files import ComparisonFiles, ComparisonTask
-from export.comparisons.experiments import Experiment, ExportedExperiment
+from export.comparisons.experiments import Experiment, ExperimentReader, ExportedExperiment
 from export.comparisons.results_file import ResultsFile
 from export.destination.folder import TableDestination, scratch_directory
 from export.lake_state import LakeState
@@ -21,9 +21,7 @@ from export.specs import RESULTS, SEGMENTS, UNIT_METRICS, UNITS, TableSpec
 from operations.readout_jobs.freshness import MAX_QUICK_COST
 from operations.readout_jobs.inputs import ReadoutInputsReader
 from runtime.settings import Settings
-from sinks.committing.contract_store import stored_contracts
-from sinks.committing.lineage import newest_manifests, read_lake_id
-from sinks.snapshot import list_snapshot
+from sinks.committing.lineage import read_lake_id
 from sinks.storage import location_of, open_storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
 
@@ -185,14 +183,14 @@ class ComparisonsExport:
         return survey
 
     def _read_experiments(self, survey: _Survey) -> Iterator[Experiment]:
-        contracts = stored_contracts(self._storage, newest_manifests(self._storage))
+        reader = ExperimentReader(self._lake, survey.state)
+        contracts = reader.listing.contracts
         newest = {
             contract.flag_key: contract for contract in contracts if self._destination.has_flag(contract.flag_key)
         }
         for flag_key, inputs in self._inputs.read(newest.values(), self._clock()).items():
             try:
-                snapshot = list_snapshot(self._storage, flag_key)
-                yield from Experiment.all_of(self._lake, snapshot, inputs, survey.state)
+                yield from reader.of_flag(flag_key, inputs)
             except StorageUnavailable:
                 raise
             except (EvidenceError, FileNotFoundError) as error:

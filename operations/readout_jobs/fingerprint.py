@@ -22,14 +22,17 @@ from unit_metrics.lake.warehouse_rows import find_table_files
 def read_fingerprint(lake: str, flag_key: str, now: Instant) -> object:
     """Return the `fingerprint` of a flag's `ReadoutInputs`. Raises UnknownFlag or StorageUnavailable."""
     try:
-        snapshot = list_snapshot(open_storage(lake), flag_key)
+        storage = open_storage(lake)
+        snapshot = list_snapshot(storage, flag_key)
         inputs = ReadoutInputsReader(lake).read([snapshot.contracts[-1]], now)[flag_key]
-        return fingerprint_of(lake, snapshot, inputs)
+        return fingerprint_of(lake, snapshot, inputs, FlagMetadata.read(storage, flag_key))
     except (LakeError, FileNotFoundError):  # the readout retries, or reports the error
         return object()  # equals no other fingerprint
 
 
-def fingerprint_of(lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs) -> dict[str, object]:
+def fingerprint_of(
+    lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs, metadata: FlagMetadata
+) -> dict[str, object]:
     """Return all that a readout depends on, given the snapshot of its flag."""
     storage = open_storage(lake)
     flag_key = snapshot.contracts[-1].flag_key
@@ -37,7 +40,7 @@ def fingerprint_of(lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs) -> 
     return records_fingerprint(lake, snapshot) | {
         "state": inputs.state,
         "stored": inputs.stored,
-        "metadata": FlagMetadata.read(storage, flag_key),
+        "metadata": metadata,
         "responders": {(responder.mode_for(flag_key), responder.sets_splits) for responder in responders},
     }
 

@@ -5,7 +5,7 @@ import pytest
 from contracts.errors import SettingsError, UnreadableTable
 from operations.importing import replacing
 from operations.importing.job import ImportDialogue, ImportJob, ImportRequest
-from sinks.imports import import_findings
+from sinks.imports import import_findings, read_imports
 from sinks.storage import open_storage
 from tests.support.importing_user import at, tickets
 
@@ -98,7 +98,7 @@ def test_an_edited_flag_file_answers_open_questions_and_is_kept(user):
     edited = file.read_text().replace("goal: increase", "goal: decrease")
     file.write_text(edited)
     user.imports("x.csv")
-    assert import_findings(open_storage(user.settings.lake), "x").open_questions == []
+    assert import_findings(read_imports(open_storage(user.settings.lake)), "x").open_questions == []
     assert file.read_text() == edited
 
 

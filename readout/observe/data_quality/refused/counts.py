@@ -18,7 +18,7 @@ from contracts.wire.positions import BLOCK_SIZE, PositionSet
 from readout.dead_letter_result import Excuse
 from readout.observe.data_quality.dead_letters import POSITION_BLOCK
 from readout.observe.data_quality.orphans import MAX_CLOCK_ERROR
-from sinks.imports import import_findings
+from sinks.imports import import_findings, read_imports
 from sinks.replay_ledger import replayed_into
 from sinks.snapshot import known_flag_keys, longest_window_of
 from sinks.sql_text import string_list
@@ -110,7 +110,7 @@ class MissingLetters:
             "last_window_end": last_window_end,
             "published_until": last_window_end + _MAX_PUBLISHING_DELAY,
             "max_clock_error": MAX_CLOCK_ERROR,
-            "is_import": import_findings(self._storage, contract.flag_key) is not None,
+            "is_import": import_findings(read_imports(self._storage), contract.flag_key) is not None,
             "earliness": ALLOWED_EARLINESS,
             "minute": MINUTE,
             "block_size": BLOCK_SIZE,
