@@ -189,7 +189,8 @@ class HourWriter:
         known = self.plan.known
         overused = self.plan.overused
         reader = CallReader(read_hour, known.rules, partial(find_overused, overused) if len(overused) else None)
-        return reader.read(hours, self._hours_to_read(table, hours), scratch), not outdated
+        records = sum(known.counts(table.part).get(hour, 0) for hour in hours)
+        return reader.read(hours, self._hours_to_read(table, hours), records, scratch), not outdated
 
     def _with_earlier_rows(
         self, spec: TableSpec, pieces: Iterable[pa.Table], hour: int, damage: Damage

@@ -64,12 +64,12 @@ class CallReader:
     find_overused: Callable[[CallRecords], tuple[Booleans, Booleans]] | None = None
     """Says which events' `request_key`, and which events' `named_request`, is in too many hours to link them."""
 
-    def read(self, hours: Collection[int], context: Collection[int], scratch: Path) -> Shares[CallPiece]:
-        """Read the calls of some hours, and divide them by their units.
+    def read(self, hours: Collection[int], context: Collection[int], records: int, scratch: Path) -> Shares[CallPiece]:
+        """Read the calls of some hours, which have this many records, and divide them by their units.
 
         Units with a call in these hours also get their calls of the hours in `context`. Raises UnreadableHour.
         """
-        shares = Shares[CallPiece](scratch / "calls", CallPiece.share)
+        shares = Shares[CallPiece](scratch / "calls", CallPiece.share, records)
         for piece in self._read_pieces(hours, sorted({*context} - {*hours})):
             shares.add(piece, len(piece.attempts) + len(piece.outcomes), piece.reports["listed_calls"])
         return shares

@@ -21,7 +21,7 @@ def call_tables(
     by_unit: Shares[CallPiece], hours: Collection[int], rules: Mapping[str, RequestRules], scratch: Path
 ) -> Iterator[tuple[TableSpec, Iterable[pa.RecordBatch]]]:
     """Yield each table with its rows of some hours. Read a table's rows before the next table."""
-    by_time = Shares[pa.Table](scratch / "attempts", _share_by_time)
+    by_time = Shares[pa.Table](scratch / "attempts", _share_by_time, by_unit.records)
     paired = [np.empty(0, np.int64)]
 
     def read_requests() -> Iterator[pa.RecordBatch]:

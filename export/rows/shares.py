@@ -2,6 +2,7 @@
 
 import pickle
 from collections.abc import Callable, Iterator
+from itertools import product
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
@@ -9,9 +10,9 @@ import pyarrow as pa
 
 from sinks.storage.temporary import translate_temporary_file_errors
 
-RECORDS_PER_SHARE: Final = 500_000
-_LIST_BYTES_PER_RECORD: Final = 80
-"""A listed call has about this many bytes of JSON, and needs as much memory as a record once it is parsed."""
+RECORDS_PER_SHARE: Final = 1_000_000
+_LIST_BYTES_PER_RECORD: Final = 40
+"""This many bytes of listed calls need as much memory as a record, once they are parsed."""
 
 _T = TypeVar("_T")
 
@@ -19,31 +20,38 @@ _T = TypeVar("_T")
 class Shares(Generic[_T]):
     """Add all pieces of data, and then iterate once, for each share's pieces."""
 
-    def __init__(self, prefix: Path, select: Callable[[_T, int, int], _T]) -> None:
-        """`select` returns a piece's part in one share, given the share's number and the number of shares."""
+    def __init__(self, prefix: Path, select: Callable[[_T, int, int], _T], records: int) -> None:
+        """`select(piece, share, count)` returns the rows whose hash modulo `count` is `share`.
+
+        `records` is an estimate. Pieces that turn out to be larger are divided a second time.
+        """
         self._prefix = prefix
         self._select = select
+        self._count = records // RECORDS_PER_SHARE + 1
         self._pieces = 0
-        self._records = 0
+        self.records = 0
+        """The size of all pieces so far, as a number of records without lists."""
 
     def add(self, piece: _T, records: int, listed_calls: pa.ChunkedArray) -> None:
-        self._write(piece, 0, self._pieces)
+        for share in range(self._count):
+            self._write(piece if self._count == 1 else self._select(piece, share, self._count), share, self._pieces)
         self._pieces += 1
-        self._records += records + listed_calls.nbytes // _LIST_BYTES_PER_RECORD
+        self.records += records + listed_calls.nbytes // _LIST_BYTES_PER_RECORD
 
     def __iter__(self) -> Iterator[list[_T]]:
-        count = self._records // RECORDS_PER_SHARE + 1
-        if count > 1:
-            self._divide(count)
-        for share in range(count if self._pieces else 0):
+        factor = self.records // (self._count * RECORDS_PER_SHARE) + 1
+        if factor > 1:
+            self._divide(self._count * factor)
+        for share in range(self._count if self._pieces else 0):
             yield [self._take(share, number) for number in range(self._pieces)]
 
     def _divide(self, count: int) -> None:
-        """Spread the pieces of the first share over all shares."""
-        for number in range(self._pieces):
-            piece = self._take(0, number)
-            for share in range(count):
+        """Raise the number of shares to a multiple of it."""
+        for large_share, number in product(range(self._count), range(self._pieces)):
+            piece = self._take(large_share, number)
+            for share in range(large_share, count, self._count):
                 self._write(self._select(piece, share, count), share, number)
+        self._count = count
 
     def _write(self, piece: _T, share: int, number: int) -> None:
         with translate_temporary_file_errors(), Path(f"{self._prefix}-{share}-{number}").open("wb") as file:

@@ -10,10 +10,14 @@ from export.rows import shares
 CALL = {"model": "a", "inputTokens": 4000, "outputTokens": 400, "estimatedCost": 0.01}
 
 
-@pytest.mark.parametrize(("listed", "fewest", "most"), [(0, 1, 1), (25, 12, 18)])
+def select(numbers, share, count):
+    return [number for number in numbers if number % count == share]
+
+
+@pytest.mark.parametrize(("listed", "fewest", "most"), [(0, 2, 2), (25, 55, 70)])
 def test_records_with_lists_need_more_shares(tmp_path, monkeypatch, listed, fewest, most):
-    monkeypatch.setattr(shares, "RECORDS_PER_SHARE", 1_000)
-    divided = shares.Shares(tmp_path / "share", lambda piece, share, count: piece[share::count])
+    monkeypatch.setattr(shares, "RECORDS_PER_SHARE", 500)
+    divided = shares.Shares(tmp_path / "share", select, 600)
     lists = pa.chunked_array([[json.dumps([CALL] * listed) if listed else None] * 300], pa.string())
     for first in (0, 300):
         divided.add(range(first, first + 300), 300, lists)
