@@ -171,7 +171,8 @@ class CallOutcomes(TimedOutcomes):
     def settle_bills(self, attempts: Attempts, attempt: Integers) -> Self:
         """Return these outcomes with each call's usage only once, given the row of each outcome's attempt.
 
-        A bill that repeats a call only completes that call's outcome. No bill replaces an attempt's latency or faults.
+        A bill that repeats a call only completes that call's outcome, in which a usage of 0 may stand for a missing
+        price. No bill replaces an attempt's latency or faults.
         """
         if not self.is_bill.any():
             return self
@@ -182,7 +183,7 @@ class CallOutcomes(TimedOutcomes):
         for name in self.USAGE_COLUMNS:
             values = getattr(self, name)
             billed = sum_by_group(values[repeats], call[repeats], len(self))
-            settled[name] = np.where(np.isnan(values), billed, values)
+            settled[name] = np.where(np.isnan(values) | ((values == 0) & (billed > 0)), billed, values)
             settled[name][repeats] = np.nan
 
         faults = without_repeats(np.where(self.faults > 0, self.faults, np.nan), self.is_bill, attempt)

@@ -27,7 +27,8 @@ FROM calls JOIN found USING (unit_id, copy)
 {% macro without_repeats(column) -%}
 {% set has_value = "isfinite(" ~ column.name ~ ")" %}
 {% set group = "call" if column.metric.reads_usage else "request" %}
-if(is_bill AND {{ has_value }} AND bool_or({{ has_value }} AND NOT is_bill) OVER (PARTITION BY {{ group }}), NULL, {{ column.name }})
+{% set is_settled = has_value ~ (" AND " ~ column.name ~ " <> 0" if column.metric.reads_usage else "") %}
+if(is_bill AND {{ has_value }} AND bool_or({{ is_settled }} AND NOT is_bill) OVER (PARTITION BY {{ group }}), NULL, {{ column.name }})
 {%- endmacro %}
 
 {# A metric's reading of a step: the request's value on its last step, and NULL on its earlier steps. #}

@@ -1,0 +1,68 @@
+"""What one request is in every output, given what its service and its gateway report."""
+
+from contextlib import closing
+
+import pytest
+
+from contracts.durations import HOUR
+from contracts.times import to_microseconds
+from signals.backtest import read_history
+from signals.rules.kinds import detectors_of
+from tests.support.exported_tables import Exported
+from tests.support.metrics.billing import CALL, METRICS, RULES, SECOND
+from tests.support.readout.releases import BEGIN, MINUTE, Play
+from unit_metrics.views import connect
+
+pytestmark = pytest.mark.slow
+
+
+def usage(input_tokens, output_tokens, cost):
+    return {"inputTokens": input_tokens, "outputTokens": output_tokens, "estimatedCost": cost}
+
+
+def play_requests(folder, requests):
+    """Give each unit one request, from the models and outcomes of its attempts, and its bills. Export the tables."""
+    play = Play(folder / "lake", metrics=METRICS, primaryMetric="paid", guardrailMetrics=[], rollbackWhen=RULES)
+    for number, (attempts, bills) in enumerate(requests):
+        unit, start = f"u{number}", (number + 1) * MINUTE
+        for step, (model, fields) in enumerate(attempts):
+            ids = {"userRequestId": unit, "eventId": f"{unit}.{step}"}
+            play.expose(start + 3 * step * SECOND, unit, "candidate", modelRoute=model, **ids)
+            play.send("outcomes", start + (3 * step + 2) * SECOND, unit, "candidate", event=CALL, **ids, **fields)
+        for step, fields in enumerate(bills):
+            ids = {"userRequestId": unit, "eventId": f"bill{step}"}
+            play.send("outcomes", start + 2 * SECOND, unit, None, event=CALL, **ids, **fields)
+    play.expose(200 * MINUTE, "much later", "third")
+    play.work()
+    (exported := Exported(play, folder / "tables")).run()
+    return play, exported
+
+
+def requests_of_rules(play):
+    until = to_microseconds(BEGIN) + HOUR
+    history = read_history(play.root, detectors_of(play.contract()), play.contract().version, 0, until)
+    requests = history.observations["gross"].requests()
+    return requests.at(requests.start.argsort())
+
+
+def column(exported, table, name, condition="true"):
+    query = f"FROM {table} SELECT {name} WHERE variation = 'candidate' AND {condition} ORDER BY unit_id"
+    return [value for (value,) in exported.ask(query)]
+
+
+COSTS = [
+    (usage(1_000, 200, 0), [usage(1_000, 200, 0.012)], 0.012),
+    (usage(1_000, 200, 0), [usage(1_000, 200, 0)], 0),
+    (usage(1_000, 200, 0.01), [usage(1_000, 200, 0)], 0.01),
+]
+
+
+def test_each_call_is_paid_once(tmp_path):
+    play, exported = play_requests(tmp_path, [([("gpt-4.1", own)], bills) for own, bills, _ in COSTS])
+    answers = {"rules": requests_of_rules(play).cost.tolist(), "requests": column(exported, "requests", "cost")}
+    with closing(connect(play.root, flag="route")) as lake:
+        for name in ("cost", "spend"):
+            answers[name] = column(exported, "unit_metrics", "value", f"metric = '{name}'")
+            view = lake.sql(f"FROM units_route SELECT {name} WHERE variation = 'candidate' ORDER BY unit_id")  # noqa: S608
+            answers[f"{name} in SQL"] = [value for (value,) in view.fetchall()]
+    assert answers == dict.fromkeys(answers, pytest.approx([cost for *_, cost in COSTS]))
