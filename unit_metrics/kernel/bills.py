@@ -2,7 +2,8 @@
 
 A *bill* is a call outcome without a flag that names its request, such as a gateway's log. It belongs to that request.
 If it has the tokens of one of the request's own outcomes, it is the same call. So are several bills whose tokens add up
-to those of one outcome. If either outcome has no tokens, the same cost says so. Any other bill is a further call:
+to those of one outcome. Costs say so in the same way if either side has no tokens. Gateways count cached input in their
+own ways, so equal output tokens with an equal cost suffice too. Any other bill is a further call:
 
     own outcome          bills                  the request costs
     1,200 tokens, 0.01   1,200 tokens, 0.012    0.01
@@ -10,6 +11,8 @@ to those of one outcome. If either outcome has no tokens, the same cost says so.
     1,200 tokens, 0.01   300 tokens, 0.50       0.51
 """
 
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -43,25 +46,32 @@ def find_billed_calls(request: Integers, is_bill: Booleans, tokens: Floats, cost
         own[call[is_bill & (call != NO_CALL)]] = False
         own_rows = np.flatnonzero(own)
         found = np.full(len(call), NO_CALL)
-        if len(own_rows):
+        if len(own_rows) and bills.any():
             rows = find_hashes(_number_repeats(keys[bills]), _number_repeats(keys[own_rows]))
             found[bills] = np.where(rows >= 0, own_rows[rows], NO_CALL)
         return found
 
-    call = np.maximum(call, match(hash_rows(request, tokens), has_tokens, is_bill & has_tokens))
+    def match_amounts(amounts: Floats, key_of: Callable[[Floats], Integers], own: Booleans, bills: Booleans) -> None:
+        """Match some bills singly. Then the first of a request's remaining bills stands for all, with their total."""
+        np.maximum(call, match(key_of(amounts), own, bills & (call == NO_CALL)), out=call)
+        rows = np.flatnonzero(bills & (call == NO_CALL))
+        group = number_hashes(request[rows])
+        first = rows[np.unique(group, return_index=True)[1]]
+        totals = amounts.copy()
+        totals[first] = np.bincount(group, amounts[rows])
+        call[rows] = match(key_of(totals), own, np.isin(np.arange(len(call)), first))[first[group]]
 
-    # The first of a request's remaining bills stands for all of them, with their total.
-    rows = np.flatnonzero((call == NO_CALL) & has_tokens)
-    group = number_hashes(request[rows])
-    first = rows[np.unique(group, return_index=True)[1]]
-    totals = tokens.copy()
-    totals[first] = np.bincount(group, tokens[rows])
-    call[rows] = match(hash_rows(request, totals), has_tokens, np.isin(np.arange(len(call)), first))[first[group]]
+    def by_cost(costs: Floats) -> Integers:
+        """Costs have passed through other programs' arithmetic, so their last digits may differ."""
+        return hash_rows(request, costs.astype(np.float32).astype(np.float64))
 
-    # Costs have passed through other programs' arithmetic, so their last digits may differ.
-    by_cost = hash_rows(request, cost.astype(np.float32).astype(np.float64))
-    call = np.maximum(call, match(by_cost, ~has_tokens, (call == NO_CALL) & (cost > 0)))
-    return np.maximum(call, match(by_cost, has_tokens, (call == NO_CALL) & (cost > 0) & ~has_tokens))
+    match_amounts(tokens, partial(hash_rows, request), has_tokens, has_tokens)
+    match_amounts(cost, by_cost, ~has_tokens, cost > 0)
+    match_amounts(cost, by_cost, has_tokens, (cost > 0) & ~has_tokens)
+
+    output = tokens % _INPUT_TOKEN
+    is_left = (call == NO_CALL) & (cost > 0) & (output > 0)
+    return np.maximum(call, match(hash_rows(by_cost(cost), output), has_tokens, is_left))
 
 
 def without_repeats(values: Floats, is_bill: Booleans, group: Integers) -> Floats:
