@@ -71,3 +71,11 @@ def test_each_call_is_paid_once(tmp_path):
             view = lake.sql(f"FROM units_route SELECT {name} WHERE variation = 'candidate' ORDER BY unit_id")  # noqa: S608
             answers[f"{name} in SQL"] = [value for (value,) in view.fetchall()]
     assert answers == dict.fromkeys(answers, pytest.approx([cost for *_, cost in COSTS]))
+
+
+def test_a_truncated_title_spoils_no_answer(tmp_path):
+    answer, cut = usage(1_000, 200, 0.01), {"truncated": True}
+    owns_and_bills = [(answer, usage(50, 10, 0.001) | cut), (answer, answer | cut), ({}, answer | cut)]
+    play, exported = play_requests(tmp_path, [([("gpt-4.1", own)], [bill]) for own, bill in owns_and_bills])
+    assert requests_of_rules(play).is_usable.tolist() == [True, False, False]
+    assert column(exported, "requests", "ending") == ["usable", "truncated", "truncated"]

@@ -172,7 +172,7 @@ class CallOutcomes(TimedOutcomes):
         """Return these outcomes with each call's usage only once, given the row of each outcome's attempt.
 
         A bill that repeats a call only completes that call's outcome, in which a usage of 0 may stand for a missing
-        price. No bill replaces an attempt's latency or faults.
+        price. No bill replaces an attempt's latency or faults, and the faults of a further call are not the answer's.
         """
         if not self.is_bill.any():
             return self
@@ -186,7 +186,9 @@ class CallOutcomes(TimedOutcomes):
             settled[name] = np.where(np.isnan(values) | ((values == 0) & (billed > 0)), billed, values)
             settled[name][repeats] = np.nan
 
-        faults = without_repeats(np.where(self.faults > 0, self.faults, np.nan), self.is_bill, attempt)
+        is_side_call = (call == NO_CALL) & np.isin(attempt, attempt[self.has_usage & ~self.is_bill])
+        faults = np.where((self.faults > 0) & ~is_side_call, self.faults, np.nan)
+        faults = without_repeats(faults, self.is_bill, attempt)
         latency = without_repeats(self.latency, self.is_bill, attempt)
         return replace(self, **settled, latency=latency, faults=np.nan_to_num(faults).astype(np.int8))
 
