@@ -79,3 +79,11 @@ def test_a_truncated_title_spoils_no_answer(tmp_path):
     play, exported = play_requests(tmp_path, [([("gpt-4.1", own)], [bill]) for own, bill in owns_and_bills])
     assert requests_of_rules(play).is_usable.tolist() == [True, False, False]
     assert column(exported, "requests", "ending") == ["usable", "truncated", "truncated"]
+
+
+def test_another_model_that_repairs_a_refusal_is_a_fallback(tmp_path):
+    replies = [{"refused": True}, {"filtered": True}, {"empty": True}, {"truncated": True}, {"refused": False}]
+    play, exported = play_requests(tmp_path, [([("gpt-4.1", reply), ("gpt-4o", {})], []) for reply in replies])
+    fallbacks = [True, True, True, False, False]
+    assert requests_of_rules(play).fallback.tolist() == fallbacks
+    assert column(exported, "requests", "fallback_used") == column(exported, "units", "fallbacks > 0") == fallbacks

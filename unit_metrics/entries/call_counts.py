@@ -79,7 +79,7 @@ class CallRoles:
         self._by_attempt = usage.by_attempt
         self._last_attempts = last_attempts
         is_last = self.is_last[self.is_attempt]
-        is_helper = find_helpers(attempts.marks, usage.by_attempt, is_last)
+        is_helper = find_helpers(usage, is_last)
         self._is_served = (self.is_answered[self.is_attempt] | is_last) & ~is_helper
         self.drifted = self.share_of_request(CallMark.DRIFTED.is_in(calls["marks"])) > 0
 

@@ -108,7 +108,7 @@ class Requests:
         usage = RequestUsage(attempts, outcomes, attempt, by_attempt, first_start)
         has_cost = ~np.isnan(cost)
         reports_fallback = by_attempt.any(CallMark.FALLBACK_USED.is_in(attempts.marks))
-        is_helper = find_helpers(attempts.marks, by_attempt, is_final)
+        is_helper = find_helpers(usage, is_final)
         has_other_model = (CallMark.OTHER_MODEL.is_in(attempts.marks) & ~is_helper)[is_final] & ~reports_fallback
         requests = cls(
             last_attempt=np.flatnonzero(is_final),
@@ -157,12 +157,16 @@ class Requests:
         return type(self)(*(getattr(self, name)[rows] for name in self.__dataclass_fields__))
 
 
-def find_helpers(marks: Codes, by_attempt: RequestMembers, is_final: Booleans) -> Booleans:
+def find_helpers(usage: RequestUsage, is_final: Booleans) -> Booleans:
     """Return which attempts are helper calls, such as embeddings: another model ran, but did not replace the planned.
 
     It replaces the planned model only if it gave the request's final answer, and the planned model gave no answer.
+    A refused, filtered or empty reply is none.
     """
-    has_planned_answer = by_attempt.any(CallMark.PLANNED_MODEL.is_in(marks))[by_attempt.request]
+    marks = usage.attempts.marks
+    is_planned_answer = CallMark.PLANNED_MODEL.is_in(marks)
+    is_planned_answer[usage.attempt[has_any_fault(usage.outcomes.faults & ~ANSWER_FAULTS["truncated"])]] = False
+    has_planned_answer = usage.by_attempt.any(is_planned_answer)[usage.by_attempt.request]
     return (CallMark.OTHER_MODEL | CallMark.UNKNOWN_MODEL).is_in(marks) & (has_planned_answer | ~is_final)
 
 
