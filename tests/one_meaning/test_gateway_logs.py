@@ -68,7 +68,7 @@ def test_each_call_is_paid_once(tmp_path):
     with closing(connect(play.root, flag="route")) as lake:
         for name in ("cost", "spend"):
             answers[name] = column(exported, "unit_metrics", "value", f"metric = '{name}'")
-            view = lake.sql(f"FROM units_route SELECT {name} WHERE variation = 'candidate' ORDER BY unit_id")  # noqa: S608
+            view = lake.sql(f"FROM units_route SELECT {name} WHERE variation = 'candidate' ORDER BY unit_id")
             answers[f"{name} in SQL"] = [value for (value,) in view.fetchall()]
     assert answers == dict.fromkeys(answers, pytest.approx([cost for *_, cost in COSTS]))
 

@@ -93,7 +93,7 @@ class Steps:
         may come days later, so it is the last step only if no other step has a value.
         """
         if self.is_bill.any():
-            calls = np.where((readings == 0) & ~self.is_bill, NO_CALL, self.call)  # a bill adds its price to a cost of 0
+            calls = np.where((readings == 0) & ~self.is_bill, NO_CALL, self.call)  # 0 may be a missing price
             readings = without_repeats(readings, self.is_bill, calls if metric.reads_usage else self.request)
         rows = np.flatnonzero(self.is_step & np.isfinite(readings))
         if metric.step_rule is None or not len(rows):
