@@ -20,7 +20,7 @@ def usage(input_tokens, output_tokens, cost):
     return {"inputTokens": input_tokens, "outputTokens": output_tokens, "estimatedCost": cost}
 
 
-def play_requests(folder, requests):
+def play_requests(folder, requests, between_bills=0):
     """Give each unit one request, from the models and outcomes of its attempts, and its bills. Export the tables."""
     play = Play(folder / "lake", metrics=METRICS, primaryMetric="paid", guardrailMetrics=[], rollbackWhen=RULES)
     for number, (attempts, bills) in enumerate(requests):
@@ -31,7 +31,7 @@ def play_requests(folder, requests):
             play.send("outcomes", start + (3 * step + 2) * SECOND, unit, "candidate", event=CALL, **ids, **fields)
         for step, fields in enumerate(bills):
             ids = {"userRequestId": unit, "eventId": f"bill{step}"}
-            play.send("outcomes", start + 2 * SECOND, unit, None, event=CALL, **ids, **fields)
+            play.send("outcomes", start + 2 * SECOND + step * between_bills, unit, None, event=CALL, **ids, **fields)
     play.expose(200 * MINUTE, "much later", "third")
     play.work()
     (exported := Exported(play, folder / "tables")).run()
@@ -71,6 +71,13 @@ def test_each_call_is_paid_once(tmp_path):
             view = lake.sql(f"FROM units_route SELECT {name} WHERE variation = 'candidate' ORDER BY unit_id")
             answers[f"{name} in SQL"] = [value for (value,) in view.fetchall()]
     assert answers == dict.fromkeys(answers, pytest.approx([cost for *_, cost in COSTS]))
+
+
+def test_a_second_bill_moves_no_cost_out_of_the_metric_window(tmp_path):
+    request = [("gpt-4.1", {})], [usage(1_000, 200, 0.01), usage(50, 10, 0.001)]
+    play, exported = play_requests(tmp_path, [request], between_bills=100 * MINUTE)
+    assert column(exported, "unit_metrics", "value", "metric = 'cost'") == [pytest.approx(0.011)]
+    assert play.ask("FROM units_route SELECT cost WHERE unit_id = 'u0'") == [(pytest.approx(0.011),)]
 
 
 def test_a_truncated_title_spoils_no_answer(tmp_path):

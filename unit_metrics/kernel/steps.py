@@ -90,7 +90,7 @@ class Steps:
         """Return a metric's readings with each request's value on its last step, and NaN on its earlier steps.
 
         The outcomes of a request must be in order of time. Readings that are not finite stay as they are. A bill
-        may come days later, so it is the last step only if no other step has a value.
+        may come days later, so it is the last step only if no other step has a value. Usage is then on the first bill.
         """
         if self.is_bill.any():
             calls = np.where((readings == 0) & ~self.is_bill, NO_CALL, self.call)  # 0 may be a missing price
@@ -98,7 +98,10 @@ class Steps:
         rows = np.flatnonzero(self.is_step & np.isfinite(readings))
         if metric.step_rule is None or not len(rows):
             return readings
-        rows = rows[np.argsort(2 * self.request[rows] - self.is_bill[rows], kind="stable")]
+        is_bill = self.is_bill[rows]
+        if metric.reads_usage:
+            rows[is_bill] = rows[is_bill][::-1]
+        rows = rows[np.argsort(2 * self.request[rows] - is_bill, kind="stable")]
         is_first = is_run_start(self.request[rows])
         firsts = np.flatnonzero(is_first)
         last_rows = rows[np.roll(is_first, -1)]

@@ -35,8 +35,9 @@ if(is_bill AND {{ has_value }} AND bool_or({{ is_settled }} AND NOT is_bill) OVE
 {% macro combined(column) -%}
 {% set reading = column.name %}
 {% set of_request = "FILTER (isfinite(" ~ reading ~ ")) OVER (PARTITION BY request)" %}
+{% set first_bill = "if(is_bill, event_time, NULL), if(is_bill, checksum, NULL)," if column.metric.reads_usage else "" %}
 CASE WHEN isfinite({{ reading }}) IS NOT TRUE THEN {{ reading }}
-    WHEN 1 = count(*) FILTER (isfinite({{ reading }})) OVER (PARTITION BY request ORDER BY is_bill, event_time DESC, checksum DESC ROWS UNBOUNDED PRECEDING) THEN
+    WHEN 1 = count(*) FILTER (isfinite({{ reading }})) OVER (PARTITION BY request ORDER BY is_bill, {{ first_bill }} event_time DESC, checksum DESC ROWS UNBOUNDED PRECEDING) THEN
 {% if column.metric.step_rule == "add" %}
     sum({{ reading }}) {{ of_request }}
 {% elif column.metric.step_rule == "span" %}
