@@ -168,8 +168,9 @@ class DrawnRequests:
                 [{"fallbackUsed": True}, {"modelRoute": MODELS["third"]}, {"modelRoute": "llama"}]
             )
         is_answer = not request.unanswered and "fallbackUsed" not in fields
+        is_withheld = request.ending in {"refused", "filtered"}
         request.reports_fallback |= "fallbackUsed" in fields
-        request.has_planned_answer |= is_answer and "modelRoute" not in fields
+        request.has_planned_answer |= is_answer and "modelRoute" not in fields and not is_withheld
         request.ends_on_other_model = is_answer and "modelRoute" in fields
         self._events.append(("exposures", request.start, request.unit, request.variation, fields))
 
