@@ -35,7 +35,7 @@ CALL_FIELDS: Final = (*_STEP_RULES, "timeToFirstTokenMs", "cachedInputTokens", "
 
 def is_usage(field: str | None) -> bool:
     """Return whether a field of the call outcome adds up, as a cost does."""
-    return _STEP_RULES.get(field or "") == "add"
+    return _STEP_RULES.get(field or "") == "add" or field == "cachedInputTokens"
 
 
 def step_rule_of(field: str | None, aggregate: Aggregate) -> StepRule | None:

@@ -90,6 +90,7 @@ class StepArrays(EventArrays):
     latency: Floats = field(default_factory=lambda: np.empty(0))
     cost: Floats = field(default_factory=lambda: np.empty(0))
     tokens: Floats = field(default_factory=lambda: np.empty(0))
+    has_many_calls: Booleans = field(default_factory=lambda: np.empty(0, bool))
 
 
 _Rows = TypeVar("_Rows", bound=EventRows)

@@ -24,7 +24,7 @@ def play_requests(folder, requests, between_bills=0):
     """Give each unit one request, from the models and outcomes of its attempts, and its bills. Export the tables."""
     play = Play(folder / "lake", metrics=METRICS, primaryMetric="paid", guardrailMetrics=[], rollbackWhen=RULES)
     for number, (attempts, bills) in enumerate(requests):
-        unit, start = f"u{number}", (number + 1) * MINUTE
+        unit, start = f"u{number:02}", (number + 1) * MINUTE
         for step, (model, fields) in enumerate(attempts):
             ids = {"userRequestId": unit, "eventId": f"{unit}.{step}"}
             play.expose(start + 3 * step * SECOND, unit, "candidate", modelRoute=model, **ids)
@@ -50,6 +50,7 @@ def column(exported, table, name, condition="true"):
     return [value for (value,) in exported.ask(query)]
 
 
+TWO_CALLS = {"modelCalls": 2}
 COSTS = [
     (usage(1_000, 200, 0), [usage(1_000, 200, 0.012)], 0.012),
     (usage(1_000, 200, 0), [usage(1_000, 200, 0)], 0),
@@ -59,6 +60,12 @@ COSTS = [
     (usage(1_000, 200, 0.01), [usage(400, 200, 0.01)], 0.01),
     (usage(1_000, 200, 0.01), [usage(400, 200, 0.5)], 0.51),
     (usage(1_000, 200, 0.01), [usage(400, 300, 0.01)], 0.02),
+    (usage(1_000, 200, 0.01), [usage(300, 200, 0.003)], 0.013),
+    (usage(1_020, 200, 0.011) | TWO_CALLS, [usage(1_000, 200, 0.01)], 0.011),
+    (usage(1_020, 200, 0.011) | TWO_CALLS, [usage(50, 10, 0.002)], 0.013),
+    (usage(3_000, 300, 0.03) | TWO_CALLS, [usage(1_000, 100, 0.01), usage(2_000, 200, 0.02)], 0.03),
+    (usage(3_000, 300, 0.03), [usage(50, 10, 0.001), usage(1_000, 100, 0.01), usage(2_000, 200, 0.02)], 0.031),
+    (usage(3_000, 300, 0.03), [usage(1_000, 100, 0.01), usage(2_000, 200, 0.02), usage(9_000, 10, 0.5)], 0.53),
 ]
 
 
@@ -77,7 +84,7 @@ def test_a_second_bill_moves_no_cost_out_of_the_metric_window(tmp_path):
     request = [("gpt-4.1", {})], [usage(1_000, 200, 0.01), usage(50, 10, 0.001)]
     play, exported = play_requests(tmp_path, [request], between_bills=100 * MINUTE)
     assert column(exported, "unit_metrics", "value", "metric = 'cost'") == [pytest.approx(0.011)]
-    assert play.ask("FROM units_route SELECT cost WHERE unit_id = 'u0'") == [(pytest.approx(0.011),)]
+    assert play.ask("FROM units_route SELECT cost WHERE unit_id = 'u00'") == [(pytest.approx(0.011),)]
 
 
 def test_a_truncated_title_spoils_no_answer(tmp_path):

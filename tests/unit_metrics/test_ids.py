@@ -42,7 +42,10 @@ def doubts_of(attempts, request_id="r1", assignment_unit="user"):
     time, keys, traces, marks, latency, units = map(np.array, zip(*attempts, strict=True))
     shared = {"time": time, "unit": units, "variation": np.zeros_like(time)}
     shared["call_id"] = 100 + np.arange(len(time))
-    numbers = dict.fromkeys(["cost", "tokens"], np.full(len(time), np.nan)) | {"latency": latency}
+    numbers = dict.fromkeys(["cost", "tokens"], np.full(len(time), np.nan)) | {
+        "latency": latency,
+        "has_many_calls": time < 0,
+    }
     outcomes = TimedOutcomes(**shared, **numbers, is_from_client=np.ones(len(time), bool), request_key=keys)
     attempts = Attempts(**shared, arrival=time, request_key=keys, marks=marks, checksum=np.arange(len(time)))
     forms = IdForms.of(pa.array([request_id] * len(time)), pa.array([UNIT_ID] * len(time)), assignment_unit)

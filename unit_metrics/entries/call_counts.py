@@ -31,7 +31,7 @@ from unit_metrics.lake.metrics import MAX_COUNT
 
 OUTCOME_COLUMNS: Final = {
     **dict.fromkeys(["call_id", "request_key"], pa.int64()),
-    **dict.fromkeys(["is_from_client", "is_cached", "is_hedged"], pa.bool_()),
+    **dict.fromkeys(["is_from_client", "has_many_calls", "is_cached", "is_hedged"], pa.bool_()),
     **dict.fromkeys(["preference", "faults"], pa.int8()),
     **dict.fromkeys(["latency", "cost", "tokens"], pa.float64()),
 }

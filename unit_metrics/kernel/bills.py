@@ -1,9 +1,14 @@
 """Decides which bills repeat a call that the service has reported itself.
 
 A *bill* is a call outcome without a flag that names its request, such as a gateway's log. It belongs to that request.
-If it has the tokens of one of the request's own outcomes, it is the same call. So are several bills whose tokens add up
-to those of one outcome. Costs say so in the same way if either side has no tokens. Gateways count cached input in their
-own ways, so equal output tokens with an equal cost suffice too. Any other bill is a further call:
+It is the same call as one of the request's own outcomes if it has that outcome's tokens. So are the request's first or
+last bills, if their tokens add up to them. Other amounts stand in where the tokens cannot be compared:
+
+- the cost, if either side has no tokens;
+- the output tokens, if the outcome has several calls, since an embedding may bypass the gateway;
+- the output tokens with the cost, since gateways count cached input in their own ways.
+
+Any other bill is a further call:
 
     own outcome          bills                  the request costs
     1,200 tokens, 0.01   1,200 tokens, 0.012    0.01
@@ -11,19 +16,19 @@ own ways, so equal output tokens with an equal cost suffice too. Any other bill 
     1,200 tokens, 0.01   300 tokens, 0.50       0.51
 """
 
-from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 import numpy as np
 
 from sinks.formats.arrays import Booleans, Integers, is_run_start
-from unit_metrics.kernel.arrays import Floats, find_hashes, hash_rows, number_hashes
+from unit_metrics.kernel.arrays import Floats, find_hashes, hash_rows
 
 NO_CALL: Final = -1
 
 _INPUT_TOKEN: Final = 2**24
 """More than the output tokens of any request."""
+_COST_UNIT: Final = 1e-12
+"""Costs are added up as multiples of this amount, so that their sums are exact."""
 
 
 def pack_tokens(input_tokens: Floats, output_tokens: Floats) -> Floats:
@@ -32,46 +37,68 @@ def pack_tokens(input_tokens: Floats, output_tokens: Floats) -> Floats:
     return np.where(np.isnan(input_tokens) & np.isnan(output_tokens), np.nan, packed)
 
 
-def find_billed_calls(request: Integers, is_bill: Booleans, tokens: Floats, cost: Floats) -> Integers:
-    """Return for each outcome with a flag its own row, and for each bill the row that it repeats, or `NO_CALL`.
+class BillMatcher:
+    """Finds the outcome that each bill repeats. Arrays have an element for each outcome, with or without a flag."""
 
-    `request` is a hash of each outcome's request.
-    """
-    call = np.where(is_bill, NO_CALL, np.arange(len(request)))
-    has_tokens = tokens > 0
+    def __init__(self, request: Integers, time: Integers, is_bill: Booleans) -> None:
+        """`request` is a hash of each outcome's request."""
+        self._request = request
+        self._time = time
+        self._is_bill = is_bill
+        self._call = np.where(is_bill, NO_CALL, np.arange(len(request)))
 
-    def match(keys: Integers, own: Booleans, bills: Booleans) -> Integers:
-        """Give each of some bills another of the outcomes with its key that no bill repeats yet."""
-        own = own & ~is_bill
-        own[call[is_bill & (call != NO_CALL)]] = False
-        own_rows = np.flatnonzero(own)
-        found = np.full(len(call), NO_CALL)
-        if len(own_rows) and bills.any():
-            rows = find_hashes(_number_repeats(keys[bills]), _number_repeats(keys[own_rows]))
-            found[bills] = np.where(rows >= 0, own_rows[rows], NO_CALL)
-        return found
+    def find_calls(self, tokens: Floats, cost: Floats, has_many_calls: Booleans) -> Integers:
+        """Return for each outcome with a flag its own row, and for each bill the row that it repeats, or `NO_CALL`."""
+        token_count, cost_count = _as_counts(tokens), _as_counts(cost / _COST_UNIT)
+        output = token_count % _INPUT_TOKEN
+        has_tokens, has_cost = token_count > 0, cost_count > 0
+        rounded_cost = hash_rows(cost.astype(np.float32).astype(np.float64))  # another program may have stored it so
+        bill_rows = np.flatnonzero(self._is_bill)
+        order = np.zeros(len(tokens), np.int64)
+        order[bill_rows] = np.argsort(np.lexsort([each[bill_rows] for each in (cost_count, token_count, self._time)]))
 
-    def match_amounts(amounts: Floats, key_of: Callable[[Floats], Integers], own: Booleans, bills: Booleans) -> None:
-        """Match some bills singly. Then the first of a request's remaining bills stands for all, with their total."""
-        np.maximum(call, match(key_of(amounts), own, bills & (call == NO_CALL)), out=call)
-        rows = np.flatnonzero(bills & (call == NO_CALL))
-        group = number_hashes(request[rows])
-        first = rows[np.unique(group, return_index=True)[1]]
-        totals = amounts.copy()
-        totals[first] = np.bincount(group, amounts[rows])
-        call[rows] = match(key_of(totals), own, np.isin(np.arange(len(call)), first))[first[group]]
+        for key, amount, own, bills in (
+            (token_count, token_count, has_tokens, has_tokens),
+            (rounded_cost, cost_count, has_cost & ~has_tokens, has_cost),
+            (rounded_cost, cost_count, has_cost & has_tokens, has_cost & ~has_tokens),
+            (output, output, has_many_calls & (output > 0), has_tokens),
+        ):
+            self._match_singly(key, own, bills)
+            self._match_totals(amount, own, bills, order)
+            self._match_totals(amount, own, bills, -order)
+        self._match_singly(hash_rows(rounded_cost, output), has_cost & (output > 0), has_cost)
+        return self._call
 
-    def by_cost(costs: Floats) -> Integers:
-        """Costs have passed through other programs' arithmetic, so their last digits may differ."""
-        return hash_rows(request, costs.astype(np.float32).astype(np.float64))
+    def _unmatched(self, own: Booleans, bills: Booleans) -> tuple[Integers, Integers]:
+        """Return the rows of some outcomes with a flag that no bill repeats yet, and of some bills that repeat none."""
+        is_left = own & ~self._is_bill
+        is_left[self._call[self._is_bill & (self._call != NO_CALL)]] = False
+        return np.flatnonzero(is_left), np.flatnonzero(bills & (self._call == NO_CALL))
 
-    match_amounts(tokens, partial(hash_rows, request), has_tokens, has_tokens)
-    match_amounts(cost, by_cost, ~has_tokens, cost > 0)
-    match_amounts(cost, by_cost, has_tokens, (cost > 0) & ~has_tokens)
+    def _match_singly(self, key: Integers, own: Booleans, bills: Booleans) -> None:
+        """Give each bill another of its request's outcomes with the same key."""
+        own_rows, rows = self._unmatched(own, bills)
+        if len(own_rows) and len(rows):
+            keys = hash_rows(self._request, key)
+            found = find_hashes(_number_repeats(keys[rows]), _number_repeats(keys[own_rows]))
+            self._call[rows] = np.where(found >= 0, own_rows[found], NO_CALL)
 
-    output = tokens % _INPUT_TOKEN
-    is_left = (call == NO_CALL) & (cost > 0) & (output > 0)
-    return np.maximum(call, match(hash_rows(by_cost(cost), output), has_tokens, is_left))
+    def _match_totals(self, amount: Integers, own: Booleans, bills: Booleans, order: Integers) -> None:
+        """Give an outcome the first bills of its request, by `order`, if they add up to its amount."""
+        own_rows, rows = self._unmatched(own, bills)
+        if not len(own_rows) or not len(rows):
+            return
+        rows = rows[np.lexsort([order[rows], self._request[rows]])]
+        request = self._request[rows]
+        first = np.maximum.accumulate(np.arange(len(rows)) * is_run_start(request))
+        running_total = np.cumsum(amount[rows])
+        total = running_total - running_total[first] + amount[rows[first]]
+        found = find_hashes(hash_rows(request, total), hash_rows(self._request[own_rows], amount[own_rows]))
+
+        last_of_first = np.full(len(rows), -1)
+        np.maximum.at(last_of_first, first[found >= 0], np.flatnonzero(found >= 0))
+        last = last_of_first[first]
+        self._call[rows] = np.where(np.arange(len(rows)) <= last, own_rows[found[last]], NO_CALL)
 
 
 def without_repeats(values: Floats, is_bill: Booleans, group: Integers) -> Floats:
@@ -79,6 +106,11 @@ def without_repeats(values: Floats, is_bill: Booleans, group: Integers) -> Float
     has_value = np.isfinite(values)
     is_repeat = is_bill & has_value & np.isin(group, group[has_value & ~is_bill & (group >= 0)])
     return np.where(is_repeat, np.nan, values)
+
+
+def _as_counts(amounts: Floats) -> Integers:
+    """Return whole numbers; 0 for NaN."""
+    return np.asarray(np.rint(np.fmin(np.fmax(amounts, 0), 2**62)), np.int64)
 
 
 def _number_repeats(keys: Integers) -> Integers:

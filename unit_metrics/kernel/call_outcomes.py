@@ -30,7 +30,7 @@ from unit_metrics.kernel.arrays import (
     sum_by_group,
     unit_time_keys,
 )
-from unit_metrics.kernel.bills import NO_CALL, find_billed_calls, pack_tokens, without_repeats
+from unit_metrics.kernel.bills import NO_CALL, BillMatcher, pack_tokens, without_repeats
 from unit_metrics.kernel.calls import NO_KEY, PART_BITS, Attempts, Codes, named_requests
 from unit_metrics.kernel.duplicates import HashTexts
 from unit_metrics.kernel.event_readings import NamedEvents, known_costs
@@ -76,6 +76,8 @@ class TimedOutcomes(EventRows):
     cost: Floats
     tokens: Floats
     """From `pack_tokens`."""
+    has_many_calls: Booleans
+    """Whether the cost and the tokens are the totals of several calls."""
 
     @staticmethod
     def of_outcomes(rows: EventRows, outcomes: pa.Table) -> "TimedOutcomes":
@@ -83,11 +85,11 @@ class TimedOutcomes(EventRows):
         names = DictionaryColumn.encode(outcomes["event"])
         call_id, is_from_client = hash_call_ids(outcomes["event_id"], names, np.ones(len(rows), bool))
         request_key = named_requests(hash_texts(outcomes["user_request_id"]))
-        latency, cost, *tokens = (
+        latency, cost, calls, *tokens = (
             number_lookup(outcomes["values"], field).fill_null(np.nan).to_numpy()
-            for field in (LATENCY_FIELD, COST_FIELD, *TOKEN_FIELDS)
+            for field in (LATENCY_FIELD, COST_FIELD, "modelCalls", *TOKEN_FIELDS)
         )
-        columns = call_id, is_from_client, request_key, latency, known_costs(cost), pack_tokens(*tokens)
+        columns = call_id, is_from_client, request_key, latency, known_costs(cost), pack_tokens(*tokens), calls > 1
         return TimedOutcomes(rows.time, rows.unit, rows.variation, *columns)
 
     @property
@@ -95,9 +97,9 @@ class TimedOutcomes(EventRows):
         return np.equal(self.variation, ANY_VARIATION)
 
     def find_calls(self, attempts: Attempts, attempt: Integers) -> Integers:
-        """Return `find_billed_calls`, given the row of each outcome's attempt."""
+        """Return `BillMatcher.find_calls`, given the row of each outcome's attempt."""
         request = hash_rows(attempts.unit[attempt], attempts.request_key[attempt])
-        return find_billed_calls(request, self.is_bill, self.tokens, self.cost)
+        return BillMatcher(request, self.time, self.is_bill).find_calls(self.tokens, self.cost, self.has_many_calls)
 
     def find_attempts(self, attempts: Attempts) -> Integers:
         """Return the row of each outcome's attempt among those of one flag; -1 if it has none.
@@ -231,6 +233,7 @@ def read_outcome_columns(
 
     latency = events.numbers(LATENCY_FIELD)
     cost = events.numbers(COST_FIELD)
+    calls = events.numbers("modelCalls")
     describes_call = (preference == OutcomePreference.CALL_EVENT) | (faults > 0) | ~np.isnan(latency) | ~np.isnan(cost)
     call_id, is_from_client = hash_call_ids(events.rows["event_id"], events.names, events.is_outcome, hash_ids)
     is_call_outcome = events.is_outcome & describes_call
@@ -247,7 +250,8 @@ def read_outcome_columns(
         "latency": latency.copy(),  # a view would keep all fields in memory
         "cost": known_costs(cost),
         "tokens": pack_tokens(*map(events.numbers, TOKEN_FIELDS)),
-        "is_cached": events.numbers("modelCalls") == 0,
+        "has_many_calls": calls > 1,
+        "is_cached": calls == 0,
         "is_hedged": events.numbers("hedged") > 0,
     }
 
