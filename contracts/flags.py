@@ -16,7 +16,7 @@ from typing import ClassVar, Final, Literal
 
 from pydantic_core import from_json
 
-from contracts.durations import DAY, Duration, Instant
+from contracts.durations import DAY, HOUR, Duration, Instant
 from contracts.errors import ContractError
 from contracts.flag_files.exclusions import AttributeValue, Exclusion, read_exclusions
 from contracts.flag_files.fields import (
@@ -57,6 +57,9 @@ ALLOWED_EARLINESS: Final[Duration] = 10_000_000
 
 Services round times to whole seconds, and the clocks of two machines may differ by a few seconds.
 """
+
+MAX_CLOCK_ERROR: Final[Duration] = 14 * HOUR
+"""How far a clock in a wrong time zone can be behind. No zone is further from UTC."""
 _MEASURES: Final = {
     **dict.fromkeys(["ms", "millis", "milliseconds"], "ms"),
     **dict.fromkeys(["s", "sec", "secs", "seconds"], "s"),
@@ -738,8 +741,9 @@ def _presumes_zero(definition: MetricDefinition, conditions: Collection[Conditio
 
     `missing: null` and `where: {FIELD: {not: null}}` declare that only a sample has the event. An exposure stands for
     a model call, so an absent cost or token count is unknown. But a `where` may select calls that a unit never made.
+    A quantile presumes nothing: the median of a rare sum would be 0 in all variations.
     """
-    if definition.aggregate != "sum" or "missing" in definition.model_fields_set:
+    if definition.aggregate != "sum" or definition.kind == "quantile" or "missing" in definition.model_fields_set:
         return False
     if Condition.of(definition.field or "value", {"not": None}) in conditions:
         return False

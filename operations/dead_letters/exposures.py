@@ -5,9 +5,9 @@ from typing import Final, NamedTuple
 
 from contracts.dead_letters import DeadLetter
 from contracts.durations import HOUR, Instant
+from contracts.flags import MAX_CLOCK_ERROR
 from contracts.text.formatting import duration
 from contracts.times import format_time
-from readout.observe.data_quality.orphans import MAX_CLOCK_ERROR
 from unit_metrics.views import read_with_retries
 
 _NEAREST_EXPOSURE: Final = """

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from contracts.durations import HOUR, Instant
-from contracts.flags import ALLOWED_EARLINESS
+from contracts.durations import Instant
+from contracts.flags import ALLOWED_EARLINESS, MAX_CLOCK_ERROR
 from contracts.wire.positions import BLOCK_SIZE, PositionSet
 from readout.dead_letter_result import OrphanCount
 from sinks.committing.contract_store import stored_contracts
@@ -29,9 +29,6 @@ POSITION_BLOCKS: Final = f"""
     generation, topic, partition, "offset" // {BLOCK_SIZE}, bit_or(1::UBIGINT << ("offset" % {BLOCK_SIZE})::UBIGINT)
 """
 """The columns of a query that returns its rows' positions as `PositionBlock`s, with `GROUP BY ALL`."""
-
-MAX_CLOCK_ERROR: Final = 14 * HOUR
-"""How far a clock in a wrong time zone can be behind. No zone is further from UTC."""
 
 _UNMATCHED: Final = "FROM unjoined WHERE reason = 'no_exposure' AND epoch_us(event_time) >= $since"
 
