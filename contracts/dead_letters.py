@@ -120,8 +120,6 @@ class RecordNames(NamedTuple):
     event: str | None = None
     event_id: str | None = None
     event_version: float | None = None
-    route_variation: str | None = None
-    """The candidate whose own route the record reports, whichever variation it names."""
 
 
 @dataclass(slots=True)

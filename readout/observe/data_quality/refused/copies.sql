@@ -5,16 +5,7 @@ WITH rejected AS MATERIALIZED (
     SELECT *, min("offset") OVER (PARTITION BY unit_id, kind, key) AS first_rejection,
         row_number() OVER (PARTITION BY unit_id, kind, key, record_time ORDER BY "offset") AS nth
     FROM unresolved
-    WHERE stage <> 'close' AND NOT is_unread AND (
-        names_flag OR unit_id IN (SELECT unit FROM entries)
-        -- A metric's event without a flag or a unit could be about any unit. But if such events came before any
-        -- candidate ran, they have no unit by nature, like the purchases of guests.
-        OR (flag_key IS NULL AND unit_id IS NULL AND event IN (
-            SELECT event FROM metrics WHERE reads_flagless
-            EXCEPT
-            SELECT event FROM unresolved WHERE flag_key IS NULL AND unit_id IS NULL AND epoch_us(record_time) < $first_candidate_call
-        ))
-    )
+    WHERE stage <> 'close' AND NOT is_unread AND (names_flag OR unit_id IN (SELECT unit FROM entries))
 ),
 arrived AS (
     -- A row counts the different valid events of a unit that have a key, a name and a version.

@@ -12,12 +12,11 @@ import pyarrow as pa
 from contracts.durations import DAY, MINUTE, Instant
 from contracts.flag_files.fields import GrossHarmRule
 from contracts.flag_files.generated import is_unedited
-from contracts.flags import ALLOWED_EARLINESS, Contract
+from contracts.flags import ALLOWED_EARLINESS, MAX_CLOCK_ERROR, Contract
 from contracts.wire.forms import standard_only_fields
 from contracts.wire.positions import BLOCK_SIZE, PositionSet
 from readout.dead_letter_result import Excuse
 from readout.observe.data_quality.dead_letters import POSITION_BLOCK
-from readout.observe.data_quality.orphans import MAX_CLOCK_ERROR
 from sinks.imports import import_findings, read_imports
 from sinks.replay_ledger import replayed_into
 from sinks.snapshot import known_flag_keys, longest_window_of
@@ -92,8 +91,6 @@ class MissingLetters:
         traffic = history.traffic
         last_call = int(traffic.last[is_during(spans, traffic.last)].max(initial=spans[0].since))
         last_window_end = last_call + longest_window_of(contract)
-        is_of_candidate = traffic.variation.where(lambda name: name != contract.control)
-        candidate_calls = traffic.first[is_of_candidate & history.span.contains(traffic.first)]
         parameters = {
             "flag_key": contract.flag_key,
             "variations": sorted({name for version in history.calendar.versions for name in version.variations}),
@@ -106,7 +103,6 @@ class MissingLetters:
             "spans": [span._asdict() for span in spans],
             "next_experiment": max(history.span.until, declared.until),
             "longest_window": longest_window_of(contract),
-            "first_candidate_call": int(candidate_calls.min(initial=last_call)),
             "last_window_end": last_window_end,
             "published_until": last_window_end + _MAX_PUBLISHING_DELAY,
             "max_clock_error": MAX_CLOCK_ERROR,

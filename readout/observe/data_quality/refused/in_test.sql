@@ -29,8 +29,7 @@ backfills AS (
 placed AS (
     -- A row is such a record, with all that places it. A record without a flag may name a metric's event instead.
     SELECT *,
-        -- Once a unit has entered, its valid exposures say more than the route of a rejected one.
-        if(names_flag, coalesce(named, if(met IS NULL, route_variation, NULL)), NULL) AS stated,
+        if(names_flag, named, NULL) AS stated,
         -- The time of publishing may come from the same clock as a local time.
         time < first_call - if(field = 'timestamp', $max_clock_error, $earliness) AS is_early,
         time >= $published_until AND (met IS NOT NULL OR NOT names_flag) AND NOT $is_import AND "offset" > coalesce(last_offset, -1)
