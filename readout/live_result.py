@@ -157,6 +157,8 @@ class ProtectionStatus(Struct, frozen=True):
     unmeasured: Mapping[str, Sequence[str]] = {}
     """For `latencyMs` and `estimatedCost`, the variations in which the rule for gross harm has had no such value in the
     last hour, although requests were answered."""
+    waiting_seconds: Mapping[str, float] = {}
+    """For the active rules that may wait for the end of a unit's metric window, the length of that window."""
     guarded_through: datetime | None = None
     """Events before this time have passed relay, workers, rules and responder; null if that is not known."""
     rule_error: str = ""

@@ -93,6 +93,14 @@ def describe_unnoticed(variation: str, wait: Duration) -> str:
     return f"{variation} has so few requests that a total outage could go unnoticed for about {duration(wait)}"
 
 
+def describe_wait(wait: Duration) -> str:
+    """Continue a rule's name or "it" with how long the rule may wait."""
+    return (
+        f"may wait {duration(wait)} for each unit, since a later event could undo the harm. To stop harm sooner, give "
+        "it a metric with a shorter window."
+    )
+
+
 def find_shortage(detector: Detector[Any], observations: Observations, period: TimeSpan) -> UnitShortage | None:
     """Return why a rule with a `window` or a `for` could not fire in most of a period, even if all units were harmed.
 

@@ -104,7 +104,7 @@ def _mean_spans(rng: np.random.Generator, units: Steps, factor: Values | float =
     sums = [factor * rng.gamma(4 * count + 1e-9, mean / 4) for count, mean in ((units - rare, 0.45), (rare, 45))]
     squares = [factor * total * mean * 1.25 for total, mean in zip(sums, (0.45, 45), strict=True)]
     count = units.astype(float)
-    weights = (count, count, sums[0] + sums[1], count, count, sums[0], squares[0], sums[1], squares[1])
+    weights = (count, count, sums[0] + sums[1], count, count, count, sums[0], squares[0], sums[1], squares[1])
     lengths = span_lengths(_WINDOW)
     found = np.array([[_sliding(each, length, SLOW_STEP) for length in lengths] for each in weights])
     return SpanMeans.of_sums(found)

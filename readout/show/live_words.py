@@ -11,7 +11,7 @@ from readout.decide.explain.release_steps import command
 from readout.format import clock_time, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
 from readout.result import BaseReadout, FullReadout
-from signals.rule_fit import describe_unnoticed
+from signals.rule_fit import describe_unnoticed, describe_wait
 from sinks.pipeline_health import PipelineProblem
 from sinks.responder_presence import ResponderMode
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
@@ -79,6 +79,8 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
 def _blind_spots(protection: ProtectionStatus) -> Iterator[str]:
     for name, seconds in protection.unnoticed_seconds.items():
         yield f"{describe_unnoticed(name, int(seconds * SECOND))}."
+    for name, seconds in protection.waiting_seconds.items():
+        yield f"The rule {name} {describe_wait(int(seconds * SECOND))}"
     for field, variations in protection.unmeasured.items():
         harm = "slow" if field == LATENCY_FIELD else "expensive"
         yield f"No request of {join_names(variations)} has {field}, so {harm} answers would go unnoticed."

@@ -10,6 +10,7 @@ from contracts.text.formatting import amount, count_of
 from contracts.times import parse_time
 from readout import format as figures
 from readout.decide.explain.release_steps import command
+from readout.format import capitalize_first
 from readout.show.live_words import RESTART
 from signals.backtest.result import Backtest, RuleBacktest
 
@@ -101,7 +102,8 @@ def verdict(rule: RuleBacktest) -> str:
     threshold = strictest_quiet_threshold(rule)
     strictest = f"Strictest quiet threshold: {threshold}." if threshold else ""
     if not rule["fired"]:
-        return strictest
+        wait = capitalize_first(rule["shortage"]["text"]) if rule["shortage"] else ""
+        return f"{wait} {strictest}".strip()
 
     first, *later = rule["fired"]
     later_note = f" There would have been {count_of(len(later), 'more signal')}." if later else ""

@@ -16,6 +16,7 @@ from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import Detector, TimeRange
 from signals.rules.segment_harm import SegmentHarmDetector
+from signals.rules.severe_issue import SevereIssueDetector
 from signals.unit_values.observations import Observations, concatenate
 from signals.unit_values.timeline import reentry_period
 from sinks.formats.arrays import Booleans, Integers
@@ -53,6 +54,7 @@ class RuleChunks:
             self._counts = Counter()
             for piece in self._read(ALL_TIME):
                 self._counts.update(count_by_hour(piece))
+        self._at_any_age = self._find_earlier_exposures() if isinstance(detector, SevereIssueDetector) else []
         if isinstance(detector, ControlComparisonDetector):
             share_in_memory = min(detector.lookback / (events.until - events.since), 1)
             self._one_in = max(math.ceil(sum(self._counts.values()) * share_in_memory / MAX_EVENTS), 1)
@@ -105,11 +107,18 @@ class RuleChunks:
             whole=TimeSpan(self.events.since, self.events.until),
             results={},
         )
-        return Chunk(concatenate([*pieces]), time_range)
+        return Chunk(self._detector.settle(concatenate([*pieces, *self._at_any_age]), time_range), time_range)
 
     def _read(self, span: TimeSpan) -> Iterator[Observations]:
         for sample in self.events.observations.read(self._detector.key, span, self._one_in):
             yield sample if self._members is None else sample.at(self._are_members(sample.unit, self._members))
+
+    def _find_earlier_exposures(self) -> list[Observations]:
+        """Return all exposures of the units that have a finding without a flag, which may come at any delay."""
+        flagless = concatenate([piece.at(piece.variation == ANY_VARIATION) for piece in self._read(ALL_TIME)])
+        units = flagless.flagless_findings.subject
+        pieces = self._read(ALL_TIME) if len(units) else ()
+        return [piece.at(piece.is_exposure & np.isin(piece.unit, units)) for piece in pieces]
 
     @staticmethod
     def _are_members(units: Integers, members: Integers) -> Booleans:

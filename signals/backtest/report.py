@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from contracts.durations import MINUTE, Instant
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.times import format_time
 from signals.backtest.chunks import RuleChunks
 from signals.backtest.events import BacktestEvents
@@ -16,7 +16,7 @@ from signals.backtest.replay import Replay
 from signals.backtest.result import Backtest, Curve, Point, RuleBacktest, Setting, Shortage, WorstValue
 from signals.backtest.search import QuietSettingsSearch
 from signals.incidents import incidents_of, signals_by_id
-from signals.rule_fit import UnitShortage, find_shortage
+from signals.rule_fit import UnitShortage, describe_wait, find_shortage
 from signals.rules.detector import Detector, RuleSeries
 from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.missing_telemetry import MissingTelemetryDetector
@@ -108,7 +108,7 @@ def backtest_rule(detector: Detector[Any], history: BacktestEvents, progress: Pr
         "window_minutes": scale.window / MINUTE,
         "minimum_units": shortage.needed if shortage else scale.units,
         "most_units": shortage.most if shortage else replay.most_units,
-        "shortage": _describe_shortage(shortage) if shortage else None,
+        "shortage": None if fired else _describe_shortage(shortage, detector.longest_wait),
         "reached": _worst_value(curves, worst),
         "quiet": quiet_bound,
         "quiet_settings": [{"name": name, "value": value} for name, value in quiet_settings.items()],
@@ -174,7 +174,10 @@ def _worst_value(curves: Sequence[Curve], worst: Callable[..., WorstValue]) -> W
     return worst(values, key=lambda point: point["value"], default=WorstValue(value=None, variation=None))
 
 
-def _describe_shortage(shortage: UnitShortage) -> Shortage:
+def _describe_shortage(shortage: UnitShortage | None, wait: Duration) -> Shortage | None:
+    """Say that a rule had too few units, or else that it waits for the end of their metric windows."""
+    if shortage is None:
+        return {"variation": None, "text": f"it {describe_wait(wait)}", "settings": []} if wait else None
     settings = [Setting(name=name, value=value) for name, value in shortage.advice.settings.items()]
     return {"variation": shortage.variation, "text": f"it {shortage}", "settings": settings}
 

@@ -35,7 +35,7 @@ class Setting(TypedDict):
 
 
 class Shortage(TypedDict):
-    """Why a rule could not fire, and the settings with which it could."""
+    """Why a rule could not fire, or only late, and the settings with which it could."""
 
     variation: str | None
     text: str

@@ -12,6 +12,7 @@ import pyarrow.compute as pc
 
 from contracts.durations import DAY, Duration, Instant
 from contracts.wire.columns import EVENT, TIMESTAMP, Kind
+from signals.rules.detector import published_at
 from signals.signal import OffsetRange, Signal
 from sinks.committing.archives import table_files
 from sinks.committing.lineage import Lineage
@@ -181,6 +182,8 @@ class NewEvents:
         )
         if not is_read or day_of(file) > wanted.until:
             return False
+        if file.table == UNIT_EVENTS_SOURCE and day_of(file) + DAY >= wanted.since:
+            return True  # the day is that of publishing, and a finding may be dated much earlier
         last_window_end = day_of(file) + DAY + max(wanted.windows.values(), default=0)
         return (file.max_event_time or last_window_end) >= wanted.since
 
@@ -194,6 +197,9 @@ class NewEvents:
         columns = {"flag_key", "topic", "offset", "generation", *self.event_filter.columns}
         for events in self._read_columns(file, columns):
             is_new = to_microseconds(events["event_time"]) >= self.event_filter.since
+            if source == UNIT_EVENTS_SOURCE:
+                is_guardrail = DictionaryColumn.encode(events["kind"]).where("guardrail".__eq__)
+                is_new |= is_guardrail & (published_at(events) >= self.event_filter.since)
             is_new &= position.are_unread(events, manifest.generation)
             if is_new.any():
                 yield source, events if is_new.all() else events.filter(pa.array(is_new))

@@ -1,8 +1,9 @@
 """Looks up events of single units in the lake, which a rule needs but does not have in memory."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from itertools import pairwise
+from typing import Any, Final, cast
 
 import numpy as np
 import pyarrow as pa
@@ -10,19 +11,18 @@ import pyarrow as pa
 from contracts.durations import DAY, Instant
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents
 from signals.rules.detector import Detector, columns_of_all
-from signals.rules.severe_issue import attribute_reports
+from signals.unit_values.findings import FindingArrays, release_start
 from signals.unit_values.observations import EventArrays, concatenate
-from signals.unit_values.sliding import LOOKBACK
 from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import DictionaryColumn, Integers
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import hash_rows, min_by_group
-from unit_metrics.kernel.event_rows import ANY_VARIATION, truncate_unit_hashes
+from unit_metrics.kernel.event_rows import truncate_unit_hashes
 from unit_metrics.kernel.spans import TimeSpan
 
 _SEARCHED_DAYS: Final = (2, 8, 32, 128, 512)
 _MAX_SEARCHED_ROWS: Final = 20_000_000
-"""A search for originals goes back in these steps. It delays a signal, so it takes no step after this many rows."""
+"""A search goes back in these steps. It delays a signal, so it takes no step after this many rows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,13 +44,25 @@ class _UnitSearch:
     units: Integers
     searched_rows: int = 0
 
-    def read(self, span: TimeSpan) -> Iterator[EventArrays]:
+    def read_backwards(self, until: Instant) -> Iterator[tuple[TimeSpan, EventArrays]]:
+        """Yield ever earlier spans with their observations, as long as the search has not read too many rows."""
+        for searched_days, days in pairwise((0, *_SEARCHED_DAYS)):
+            span = TimeSpan(until - days * DAY, until - searched_days * DAY)
+            yield span, concatenate([self.detector.observe_nothing(), *self._read(span)])
+            if self.searched_rows > _MAX_SEARCHED_ROWS:
+                return
+
+    def _read(self, span: TimeSpan) -> Iterator[EventArrays]:
         """Yield the observations in a span, and possibly some later observations."""
         contract = self.detector.contract
         flags = {contract.flag_key: contract.window_us}
         wanted = EventFilter(span.since, columns_of_all([self.detector]), flags, flags, span.until)
-        for _, events in NewEvents(self.storage, wanted, sample=self._select).read(self.manifests):
+        reader = NewEvents(self.storage, wanted, sample=self._select, wants_file=self._has_units)
+        for _, events in reader.read(self.manifests):
             yield self.detector.observe(events)
+
+    def _has_units(self, source: str, keys: Iterable[pa.Table]) -> bool:
+        return any(len(self._select(source, events)) for events in keys)
 
     def _select(self, source: str, events: pa.Table) -> pa.Table:
         self.searched_rows += len(events)
@@ -76,22 +88,33 @@ class UnitLookups:
         return concatenate([observations, answers.events]) if answers else observations
 
     def find_exposures(
-        self, detector: Detector[Any], observations: EventArrays, manifests: Sequence[Manifest], until: Instant
+        self, detector: Detector[Any], observations: FindingArrays, manifests: Sequence[Manifest], until: Instant
     ) -> None:
-        """Look up the exposures behind findings without a flag, for a rule that has only a sample of the units."""
-        reports = attribute_reports(observations)
-        reports = reports.at((reports.variation == ANY_VARIATION) & (reports.time < until))
-        questions = hash_rows(reports.subject, reports.rank)
+        """Look up the exposures behind findings without a flag: those of the release, and the requests they name."""
+        findings = observations.flagless_findings
+        findings = findings.at(findings.time < until)
+        questions = hash_rows(findings.subject, findings.rank)
         known = self._answers.get(detector, _Answers())
-        unasked = reports.at(~np.isin(questions, known.questions))
+        is_request_known = np.isin(findings.request, observations.request[observations.is_exposure])
+        unasked = findings.at(~np.isin(questions, known.questions) & ~(is_request_known & (findings.request != 0)))
         if not len(unasked):
             return
 
-        search = _UnitSearch(self._storage, manifests, detector, unasked.subject)
-        found = concatenate([known.events, *search.read(TimeSpan(int(unasked.rank.min()) - LOOKBACK, until))])
-        self._answers[detector] = _Answers(
-            questions, found.at(found.is_exposure & np.isin(found.unit, reports.subject))
-        )
+        # A change of topics may have moved a unit to another partition.
+        relevant = [each for each in manifests if each.generation > 1 or each.partition in unasked.partition]
+        search = _UnitSearch(self._storage, relevant, detector, unasked.subject)
+        start = release_start(detector.contract, int(unasked.rank.min()))
+        found = FindingArrays.empty()
+        for span, events in search.read_backwards(until):
+            found = concatenate([found, cast("FindingArrays", events.at(events.is_exposure))])
+            open_requests = unasked.request[
+                np.isin(unasked.subject, found.unit) & ~np.isin(unasked.request, found.request)
+            ]
+            if span.since <= start and not open_requests.any():
+                break
+
+        still_needed = known.events.at(np.isin(known.events.unit, findings.subject))
+        self._answers[detector] = _Answers(questions, concatenate([still_needed, found]))
 
     def find_originals(
         self, detector: Detector[Any], observations: EventArrays, manifests: Sequence[Manifest], above: int = 0
@@ -109,13 +132,10 @@ class UnitLookups:
             return False
 
         search = _UnitSearch(self._storage, manifests, detector, unasked.unit)
-        latest = int(unasked.time.max())
         found = EventArrays.empty()
-        for days, searched_days in zip(_SEARCHED_DAYS, (0, *_SEARCHED_DAYS), strict=False):
-            for events in search.read(TimeSpan(latest - days * DAY, latest - searched_days * DAY)):
-                found = concatenate([found, events.at(np.isin(events.subject, unasked.subject))])
-            is_complete = np.isin(unasked.subject, found.subject[found.version == 0]).all()
-            if is_complete or search.searched_rows > _MAX_SEARCHED_ROWS:
+        for _, events in search.read_backwards(int(unasked.time.max())):
+            found = concatenate([found, events.at(np.isin(events.subject, unasked.subject))])
+            if np.isin(unasked.subject, found.subject[found.version == 0]).all():
                 break
 
         originals = found.at(

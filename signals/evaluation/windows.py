@@ -35,17 +35,19 @@ from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.kinds import detectors_of
 from signals.rules.metric_threshold import MAX_OUTCOME_DELAY, MetricThresholdDetector
 from signals.rules.missing_telemetry import MissingTelemetryDetector
-from signals.rules.severe_issue import SevereIssueDetector
 from signals.signal import Signal, SignalScope
 from signals.statistics.windows import SLOW_STEP, STEP
 from signals.store import SignalStore
+from signals.unit_values.findings import FindingArrays
 from signals.unit_values.observations import EventArrays, Observations
+from signals.unit_values.young_failures import answer_time
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.rewinding import is_future
 from sinks.responder_presence import leading_presence, read_presences
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.kernel.call_events import CallEvents
 
 log = logging.getLogger(__name__)
 
@@ -129,6 +131,8 @@ class WindowEvaluator:
         self._closures = ClosureKeeper(storage)
         self._unsampled = frozenset[Detector[Any]]()
         """The rules of which `evaluate_windows` has all events in memory."""
+        self._slow = frozenset[Detector[Any]]()
+        """The rules whose requests take so long that the newest minutes have few answers, but all quick failures."""
         self._last_outage_check: tuple[int, Sequence[Detector[Any]]] | None = None
         """The last complete sliding window in which `watch_newest` has looked for outages, and with which rules."""
         self._lake: _CompleteLake | None = None
@@ -286,7 +290,9 @@ class WindowEvaluator:
         detectors = [
             detector
             for detector in _detectors_of(contracts)
-            if isinstance(detector, OutageDetector) and (is_partial or detector not in self._unsampled)
+            if isinstance(detector, OutageDetector)
+            and (is_partial or detector not in self._unsampled)
+            and detector not in self._slow
         ]
         if self._is_backfill or window < now - _BACKLOG_LAG:
             detectors = []
@@ -313,6 +319,11 @@ class WindowEvaluator:
         self._lookups.keep_only(events)
         prompt = () if self._recent.loading else events  # a step of loading would delay the signal of an outage
         self._unsampled = frozenset(detector for detector in prompt if max(self._recent.one_in(detector)) == 1)
+        self._slow = frozenset(
+            detector
+            for detector, calls in events.items()
+            if isinstance(calls, CallEvents) and 2 * answer_time(calls) > _NEWEST
+        )
 
         for detector, observations in events.items():
             with self._failures.attempt(f"evaluate {detector.full_name}"):
@@ -339,7 +350,7 @@ class WindowEvaluator:
                 *self._find_changes(detector, self._lookups.complete(detector, observations), time_range, manifests)
             ]
 
-        if isinstance(detector, SevereIssueDetector) and max(self._recent.one_in(detector)) > 1:
+        if isinstance(observations, FindingArrays):
             self._lookups.find_exposures(detector, observations, manifests, time_range.until)
         changes = find_changes()
 
@@ -361,7 +372,8 @@ class WindowEvaluator:
         has_events = (observations.time < time_range.until).any()
         if not (has_open_signal or has_events or time_range.closures.exposures):
             return  # nothing can begin or end
-        for signal in find_signal_changes(detector, observations, time_range, latest_signals):
+        settled = detector.settle(observations, time_range)
+        for signal in find_signal_changes(detector, settled, time_range, latest_signals):
             yield signal if self._signals.has(signal) else self._add_evidence(detector, signal, manifests)
 
     def _add_evidence(self, detector: Detector[Any], signal: Signal, manifests: Sequence[Manifest]) -> Signal:

@@ -27,6 +27,7 @@ from signals.statistics.windows import STEP
 from signals.unit_values.observations import EventArrays, Observations
 from signals.unit_values.observing import BASIC_COLUMNS
 from signals.unit_values.requests import REQUEST_COLUMNS, observe_calls, requests_sql, requests_under_way
+from signals.unit_values.young_failures import without_young_failures
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
 from sinks.sql_text import literal
 from unit_metrics.kernel.arrays import NEVER, Floats
@@ -227,6 +228,11 @@ class Detector(ABC, Generic[Rule]):
         return None
 
     @property
+    def longest_wait(self) -> Duration:
+        """How long the rule may wait for a unit's later events, which could undo the harm."""
+        return 0
+
+    @property
     def keeps_unit_ids(self) -> bool:
         """Whether each observation has the unit of its event, so that events can be sampled before `observe`."""
         return True
@@ -304,6 +310,10 @@ class Detector(ABC, Generic[Rule]):
     def observe_nothing(self) -> Observations:
         """Return the observations of no events."""
         return EventArrays.empty()
+
+    def settle(self, observations: Observations, time_range: TimeRange) -> Observations:  # noqa: ARG002
+        """Return the observations without the newest ones that would mislead, as long as others have yet to arrive."""
+        return observations
 
     @abstractmethod
     def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[RuleSeries]:
@@ -401,6 +411,9 @@ class OutageDetector(Detector[Rule]):
 
     def observe_nothing(self) -> CallEvents:
         return CallEvents.empty(self.contract)
+
+    def settle(self, observations: CallEvents, time_range: TimeRange) -> CallEvents:
+        return without_young_failures(observations, time_range.factor)
 
     def requests(self, observations: CallEvents, since: Instant, *, needs_outcomes: bool = True) -> Requests:
         return requests_under_way(observations, since, needs_outcomes=needs_outcomes)

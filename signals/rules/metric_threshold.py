@@ -80,6 +80,10 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         return super().lookback + self._lead_time
 
     @property
+    def longest_wait(self) -> Duration:
+        return self.metric.window_us * (self._is_bad_without_event or self._improves_with_events)
+
+    @property
     def keeps_unit_ids(self) -> bool:
         return self.metric.unit is None
 
@@ -254,8 +258,7 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
     @property
     def _lead_time(self) -> Duration:
         """How far before a tested time span events must be read to compute its units' values."""
-        may_wait = self._is_bad_without_event or self._improves_with_events
-        return LOOKBACK + may_wait * self.metric.window_us
+        return LOOKBACK + self.longest_wait
 
 
 def _first_of_each_unit(events: EventArrays) -> EventArrays:

@@ -2,6 +2,9 @@
 
 Unusable answers are severe. Latency and cost only warn, because workloads change by themselves. Each kind of harm has
 its own signal, so that an open warning about cost hides no refusals.
+
+A variation is watched while it has nearly all requests. Control's latency and cost are watched at any split, since a
+rise in both variations escapes their comparison.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -184,7 +187,7 @@ class _Watch:
             is_over=self._is_over,
             by_interval=lambda edges: self._log.mean(edges[:-1], edges[1:]),
         )
-        if not self._is_alone.any():  # during a test, no requests need to be assembled
+        if not self._is_watched.any():  # no requests need to be assembled
             return quiet
 
         measured = replace(quiet, curve=self._log.mean(since, windows))
@@ -204,7 +207,7 @@ class _Watch:
         """Return the first gross harm since the scope's last signal has ended."""
         windows = self._windows
         restart = self.time_range.restarts.get(self.detector.scope(self.name), 0)
-        is_tested = self._is_alone & (windows - SPANS[:, np.newaxis] >= restart)
+        is_tested = self._is_watched & (windows - SPANS[:, np.newaxis] >= restart)
         means = np.where(is_tested, lasting_means(self._log, windows), np.nan)
 
         # What is usual changes only with each hour, and when the history restarts.
@@ -302,11 +305,13 @@ class _Watch:
         return np.asarray(has_recovered | has_had_no_harm | is_rolled_back(traffic, self._number, self._windows))
 
     @cached_property
-    def _is_alone(self) -> Booleans:
-        """By span and sliding window: whether control has almost no traffic, or for control, all others."""
-        return self.time_range.once(("is alone", self.name), self._find_alone)
+    def _is_watched(self) -> Booleans:
+        """By span and sliding window: whether the variation is compared with its past."""
+        is_alone = self.time_range.once(("is alone", self.name), self._find_alone)
+        return is_alone | (self.name == self.detector.contract.control and self.detector.harm != "unusable")
 
     def _find_alone(self) -> Booleans:
+        """Return where control has almost no traffic, or for control, all others."""
         contract = self.detector.contract
         compared = contract.variations if self.name == contract.control else [self.name, contract.control]
         lengths = SPANS[:, np.newaxis]

@@ -1,9 +1,9 @@
 """Detects severe issues, which guardrail events report: `{severity: severe, confirmed: true}`. Pure.
 
-A report without a flag concerns the variation of its unit's last exposure, if that was within `LOOKBACK`.
+A report that could be about several variations gives a warning for the whole flag, and rolls nothing back.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.metrics.findings import MIN_FINDING_SCORE
@@ -19,20 +19,20 @@ from contracts.text.formatting import with_article
 from contracts.times import format_time
 from signals.failures import Failures
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
-from signals.signal import OffsetRange, Signal
+from signals.signal import Action, OffsetRange, Signal
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, find_restarts
 from signals.statistics.windows import STEP, count_by_window
 from signals.store import QUIET_PERIOD
+from signals.unit_values.findings import INFO, WARNING, FindingArrays, attribute_findings, release_start
 from signals.unit_values.observations import ALWAYS_SAMPLED_UNIT, EventArrays, concatenate
-from signals.unit_values.observing import filter_by_kind, observe_rows
+from signals.unit_values.observing import filter_by_kind
 from signals.unit_values.sliding import LOOKBACK
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_entries, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, number_lookup, to_microseconds
 from sinks.sql_text import literal
-from unit_metrics.kernel.arrays import Floats, is_set, unit_time_keys
-from unit_metrics.kernel.event_rows import ANY_VARIATION
+from unit_metrics.kernel.arrays import Floats, hash_texts, is_set
 
-_COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values"}
-_REPORT_COLUMNS: Final = ["flag_key", "event_time", "variation", "topic", "offset", *_COLUMNS]
+_COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values", "user_request_id", "trace_id"}
+_REPORT_COLUMNS: Final = ["flag_key", "unit_id", "event_time", "variation", "topic", "offset", *_COLUMNS]
 
 _MILLISECOND: Final = 1_000
 """The times of signals are stored in whole milliseconds."""
@@ -43,19 +43,33 @@ _OUT_OF_ORDER: Final = 10 * MINUTE
 _REPORTS: Final = """\
 WITH flagged AS (  -- also the events after the fact window of their unit
   FROM (FROM all_events UNION ALL BY NAME FROM unjoined) WHERE flag_key = {flag}
-), unflagged AS (  -- with the variation of their unit's last exposure
-  SELECT unit_events.*, variation
-  FROM unit_events
-  ASOF JOIN (SELECT unit_id, variation, event_time AS exposed_at FROM flagged WHERE kind = 'exposure') AS exposures
-    ON exposures.unit_id = unit_events.unit_id AND exposed_at <= event_time + INTERVAL {earliness} SECOND
-  WHERE kind = 'guardrail' AND event_time < exposed_at + INTERVAL {lookback} HOUR
+), unflagged AS (  -- with the variations of the request that they name, or else of their unit in the release
+  SELECT report.*, (
+    SELECT coalesce(
+      list(DISTINCT variation) FILTER (user_request_id = report.user_request_id),
+      list(DISTINCT variation) FILTER (trace_id = report.trace_id),
+      list(DISTINCT variation) FILTER (
+        event_time BETWEEN '{release_start}' AND report.event_time + INTERVAL {earliness} SECOND
+      )
+    )
+    FROM flagged WHERE kind = 'exposure' AND unit_id = report.unit_id
+  ) AS variations, greatest(event_time, record_time) AS reported_at
+  FROM unit_events AS report WHERE kind = 'guardrail'
+), checks AS (
+  SELECT *, abs(map_values(values)[1]) AS size
+  FROM (SELECT *, [variation] AS variations, event_time AS reported_at FROM flagged UNION ALL BY NAME FROM unflagged)
+  WHERE kind = 'guardrail'
+), milder AS (  -- if a check's severity varies, the severity decides
+  SELECT guardrail, bool_or(severity = 'info') AND min(size) > 0 AS counts_zero
+  FROM checks WHERE NOT {severity} GROUP BY ALL
 )
 SELECT DISTINCT ON (event_time, unit_id, guardrail)
-  event_time, variation, unit_id, guardrail, severity, values::VARCHAR AS report
-FROM (FROM flagged UNION ALL BY NAME FROM unflagged)
-WHERE variation = {variation} AND {conditions}
-  AND abs(map_values(values)[1]) >= {score}  -- less than a half says no
-  AND event_time >= '{since}'{until}
+  event_time, array_to_string(list_sort(variations), ' or ') AS variation, unit_id, guardrail, severity,
+  values::VARCHAR AS report
+FROM checks LEFT JOIN milder USING (guardrail)
+WHERE {conditions}
+  AND if(counts_zero IS NULL, size >= {score}, size > 0 OR counts_zero)
+  AND reported_at >= '{since}'{until}
 ORDER BY event_time"""
 
 _FIRST_REPORTS: Final = """\
@@ -77,51 +91,53 @@ class SevereIssueDetector(Detector[GuardrailRule]):
     reads_tables = True
     columns = _COLUMNS
 
-    def is_reported(self, events: pa.Table) -> Booleans:
-        """Return which events report one of the rule's issues.
-
-        Events with severity `info` do not. Nor do events whose value, a boolean, count or score, is below 0.5 in size.
-        """
-        is_issue = DictionaryColumn.encode(events["severity"]).where(self._accepts_severity)
-        if self.rule.guardrails:
-            is_issue &= DictionaryColumn.encode(events["guardrail"]).where(self.rule.guardrails.__contains__)
-        if self.rule.confirmed:
-            is_issue &= is_set(events["confirmed"])
-
-        _, values, row = map_entries(events["values"])
-        is_positive = np.zeros(len(events), bool)
-        is_positive[row[np.abs(values.to_numpy()) >= MIN_FINDING_SCORE]] = True
-        return is_issue & is_positive
-
     @property
     def keeps_unit_ids(self) -> bool:
         return False  # every report counts, whichever units are sampled
 
-    def observe(self, events: pa.Table) -> EventArrays:
-        """Return the reports of issues, and the exposures, which show a unit's variation and a variation's restart.
+    def observe_nothing(self) -> FindingArrays:
+        return FindingArrays.empty()
 
-        Every report must be sampled, so `subject` has its unit. `rank` has its event time.
+    def observe(self, events: pa.Table) -> FindingArrays:
+        """Return what may report an issue, and the exposures, which show a unit's variation and a variation's restart.
+
+        Sampling keeps all findings. Events with a low value are kept too, but sampled: milder events of their check may
+        arrive in another batch, and turn them into findings.
         """
-        rows = events.filter(pa.array(self.is_reported(events)))
-        reports = observe_rows(self.contract, rows)
-        reports = replace(
-            reports,
-            time=published_at(rows),  # people may confirm an issue days later
-            unit=np.full(len(rows), ALWAYS_SAMPLED_UNIT),
-            value=np.ones(len(rows)),
-            subject=reports.unit,
-            rank=reports.time,
+        checks = self._observe_checks(filter_by_kind(events, "guardrail"))
+        checks = replace(
+            checks, unit=np.where(checks.is_finding | (checks.label > 0), ALWAYS_SAMPLED_UNIT, checks.unit)
         )
+        observations = concatenate([checks.at((checks.label == 0) & (checks.value >= 0)), checks.sample_milder()])
         if "variation" not in events.column_names:
-            return reports
-        observations = concatenate([reports, observe_rows(self.contract, filter_by_kind(events, "exposure"))])
+            return observations
+        observations = concatenate([observations, FindingArrays.of(self.contract, filter_by_kind(events, "exposure"))])
         return observations.at(observations.variation >= 0)
 
-    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+    def _observe_checks(self, events: pa.Table) -> FindingArrays:
+        """Return a row for each guardrail event. Its value is negative if the rule does not count it anyway."""
+        guardrails = DictionaryColumn.encode(events["guardrail"])
+        labels = DictionaryColumn.encode(events["severity"]).map_to_integers(self._label_severity, np.int16)
+        is_watched = guardrails.where(lambda name: not self.rule.guardrails or name in self.rule.guardrails)
+        if self.rule.confirmed:
+            is_watched &= (labels > 0) | is_set(events["confirmed"])
+
+        sizes = np.abs(number_lookup(events["values"], "value").fill_null(0).to_numpy())
+        rows = FindingArrays.of(self.contract, events)
+        return replace(
+            rows,
+            time=published_at(events),  # people may confirm an issue days later
+            value=np.where(is_watched, sizes, -1),
+            label=(labels * is_watched).astype(np.int16),
+            key=hash_texts(events["guardrail"]),
+            subject=rows.unit,
+            rank=rows.time,
+        )
+
+    def watch(self, observations: FindingArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
         windows = time_range.window_ends()
-        names = sorted(self.contract.variations)
-        reports = attribute_reports(observations)
-        reports = reports.at(reports.variation != ANY_VARIATION)
+        names = [*sorted(self.contract.variations), None]
+        reports = attribute_findings(self.contract, observations)
         new_reports = count_by_window(reports, reports.time + STEP, len(names), windows)
         recent_reports = count_by_window(reports, reports.time + QUIET_PERIOD, len(names), windows)
 
@@ -129,26 +145,44 @@ class SevereIssueDetector(Detector[GuardrailRule]):
             return {"events": new_reports[variation, window]}
 
         for variation, name in enumerate(names):
-            yield RuleSeries(
-                detector=self,
-                variation=name,
-                since=windows - STEP,
-                until=windows,
-                fires=new_reports[variation] > 0,
-                units=np.zeros(len(windows)),  # this rule has no minimum number of units
-                curve=new_reports[variation],
-                describe=partial(describe, variation),
-                is_over=partial(_is_over, observations, variation, recent_reports[variation], windows),
-            )
+            if name or recent_reports[variation].any() or self.scope(None) in time_range.open_scopes:
+                yield RuleSeries(
+                    detector=self,
+                    variation=name,
+                    since=windows - STEP,
+                    until=windows,
+                    fires=new_reports[variation] > 0,
+                    units=np.zeros(len(windows)),  # this rule has no minimum number of units
+                    curve=new_reports[variation],
+                    describe=partial(describe, variation),
+                    is_over=partial(_is_over, observations, variation, recent_reports[variation], windows),
+                )
+
+    def signal(
+        self,
+        variation: str | None,
+        since: Instant,
+        until: Instant,
+        numbers: Mapping[str, float],
+        segment: str | None = None,
+    ) -> Signal:
+        signal = super().signal(variation, since, until, numbers, segment)
+        if variation is not None:
+            return signal
+        advice = f"find out which variation gave the answer; then run evidence signals ack {signal.id[:8]} --why TEXT"
+        return signal.model_copy(update={"severity": "warning", "action": Action(immediate=advice)})
 
     def summary(self, signal: Signal) -> str:
         return self._name_issue(signal.variation, " or ".join(self.rule.guardrails or ["severe finding"]))
 
-    def _accepts_severity(self, severity: str | None) -> bool:
-        return severity == self.rule.severity if self.rule.severity else severity != "info"
+    def _label_severity(self, severity: str | None) -> int:
+        if severity == "info":
+            return INFO
+        return WARNING if self.rule.severity not in {None, severity} else 0
 
     def _name_issue(self, variation: str | None, issue: str) -> str:
-        return f"{variation} had {with_article('confirmed ' * self.rule.confirmed + issue)}"
+        finding = with_article("confirmed " * self.rule.confirmed + issue)
+        return f"{variation} had {finding}" if variation else f"{finding} is about a unit that had several variations"
 
     def scale(self) -> ChartScale:
         events = "Confirmed events" if self.rule.confirmed else "Events"
@@ -156,18 +190,22 @@ class SevereIssueDetector(Detector[GuardrailRule]):
 
     def query(self, signal: Signal) -> str:
         """Return a query for all reports of a signal so far."""
-        conditions = ["severity = 'severe'" if self.rule.severity else "severity <> 'info'"]
+        severity = "severity = 'severe'" if self.rule.severity else "severity <> 'info'"
+        conditions = [
+            f"variations = [{literal(signal.variation)}]" if signal.variation else "len(variations) > 1",
+            severity,
+        ]
         if self.rule.guardrails:
             conditions.append(f"guardrail IN ({', '.join(map(literal, self.rule.guardrails))})")
         if self.rule.confirmed:
             conditions.append("confirmed")
         return _REPORTS.format(
             flag=literal(signal.flag_key),
-            variation=literal(signal.variation or ""),
+            severity=severity,
             conditions=" AND ".join(conditions),
             score=MIN_FINDING_SCORE,
             earliness=ALLOWED_EARLINESS // 1_000_000,
-            lookback=LOOKBACK // HOUR,
+            release_start=format_time(release_start(self.contract, signal.time)),
             since=format_time(signal.evidence.since - _OUT_OF_ORDER),
             until="" if signal.ended is None else f" AND event_time < '{format_time(signal.ended)}'",
         )
@@ -179,7 +217,8 @@ class SevereIssueDetector(Detector[GuardrailRule]):
     def signal_reports(self, events: pa.Table, flag_keys: DictionaryColumn, partition: int) -> Iterator[Signal]:
         """Yield a signal for the first and the last report of each variation, among the events of any flags."""
         is_this_flag = flag_keys.where(self.contract.flag_key.__eq__)
-        reports = events.filter(pa.array(is_this_flag & self.is_reported(events)))
+        checks = events.filter(pa.array(is_this_flag))
+        reports = checks.filter(pa.array(self._observe_checks(checks).is_finding))
         published = published_at(reports)
         variations = DictionaryColumn.encode(reports["variation"]).codes
         for variation in dict.fromkeys(variations.tolist()):
@@ -220,25 +259,6 @@ def severe_issues(
                 detector = SevereIssueDetector(contract, name, rule)
                 with failures.attempt(f"look for severe issues with {detector.full_name}"):
                     yield from detector.signal_reports(guardrails, flag_keys, partition)
-
-
-def attribute_reports(observations: EventArrays) -> EventArrays:
-    """Return the reports. Those without a flag get their unit's variation, if it has a recent exposure."""
-    reports = observations.at(~observations.is_exposure)
-    unflagged = np.flatnonzero(reports.variation == ANY_VARIATION)
-    exposures = observations.at(observations.is_exposure & np.isin(observations.unit, reports.subject[unflagged]))
-    if not len(exposures):
-        return reports
-
-    exposures = exposures.by_unit()
-    units, happened_at = reports.subject[unflagged], reports.rank[unflagged]
-    latest_keys = unit_time_keys(units, happened_at + ALLOWED_EARLINESS)
-    last = np.searchsorted(unit_time_keys(exposures.unit, exposures.time), latest_keys, side="right") - 1
-    is_recent = (last >= 0) & (exposures.unit[last] == units) & (happened_at - exposures.time[last] < LOOKBACK)
-
-    variation = reports.variation.copy()
-    variation[unflagged[is_recent]] = exposures.variation[last[is_recent]]
-    return replace(reports, variation=variation)
 
 
 def _is_over(

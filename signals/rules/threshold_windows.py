@@ -131,7 +131,9 @@ class ThresholdWindows:
 
         if self.is_mean:
             size = since_restart.size * since_restart.is_known
-            terms = SpanMeans.terms(np.nan_to_num(since_restart.total), size, self.threshold)
+            terms = SpanMeans.terms(
+                np.nan_to_num(since_restart.total), size, self.threshold, has_events=since_restart.latest > 0
+            )
         else:
             terms = SpanShares.terms(self.detector.count_affected(since_restart), values.size * values.is_known)
         return np.array([sum_by_window(ranges, term, len(restarts), len(windows)) for term in terms])

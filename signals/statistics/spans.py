@@ -12,6 +12,7 @@ from typing import Final, Self
 import numpy as np
 
 from contracts.metrics.traits import NEARLY_ALL_SHARE
+from sinks.formats.arrays import Booleans
 from unit_metrics.kernel.arrays import Floats
 
 MAX_UNIT_WEIGHT: Final = 20
@@ -125,17 +126,19 @@ class SpanMeans:
     usual_size: Floats
     """By window: the size of the values other than 0, in the longest span of all variations; NaN if there are none.
 
-    It is 0 if nearly all units of some variation have such a value. A run of zeros is then no bad luck.
+    It is 0 if nearly all units of some variation have such a value, or if nearly all have reported a 0 and no unit has
+    another value. A run of zeros is then no bad luck.
     """
 
     @staticmethod
-    def terms(total: Floats, size: Floats, threshold: float) -> list[Floats]:
+    def terms(total: Floats, size: Floats, threshold: float, *, has_events: Booleans | bool = True) -> list[Floats]:
         weight = np.minimum(size, MAX_UNIT_WEIGHT)
         value = total / np.maximum(size, 1)
         is_outlier = (np.abs(value) > _OUTLIER_FACTOR * abs(threshold)) & (threshold != 0)
         usual = value * weight * ~is_outlier
         outlying = value * weight * is_outlier
-        return [np.sign(size), size, total, weight, weight * (value != 0), usual, usual**2, outlying, outlying**2]
+        counts = [np.sign(size), size, total, weight, weight * (value != 0), weight * has_events]
+        return [*counts, usual, usual**2, outlying, outlying**2]
 
     @classmethod
     def of_sums(cls, sums: Floats) -> Self:
@@ -143,7 +146,7 @@ class SpanMeans:
 
         Outliers are scaled with the other values: if every call costs twice as much, so do the outliers.
         """
-        units, size, total, weight, nonzero, usual, usual_squares, outlying, outlying_squares = sums
+        units, size, total, weight, nonzero, reported, usual, usual_squares, outlying, outlying_squares = sums
         count = np.maximum(weight, 1)
         usual_mean = usual / count
         outlying_mean = outlying[-1] / count[-1]
@@ -156,7 +159,8 @@ class SpanMeans:
 
         squares, amounts = (usual_squares + outlying_squares)[-1], (np.abs(usual) + np.abs(outlying))[-1]
         usual_size = squares.sum(axis=0) / np.where(amounts.any(axis=0), amounts.sum(axis=0), np.nan)
-        are_zeros_rare = (nonzero[-1] >= NEARLY_ALL_SHARE * (weight[-1] + _FEW_UNITS)).any(axis=0)
+        expected = np.where(np.isnan(usual_size), reported[-1], nonzero[-1])
+        are_zeros_rare = (expected >= NEARLY_ALL_SHARE * (weight[-1] + _FEW_UNITS)).any(axis=0)
         usual_size = np.where(are_zeros_rare, 0, usual_size)
         observed = np.sign(units) * total / np.maximum(size, 1)
         return cls(units, observed, estimate, usual_variance + outlying_variance, weight, usual_size)

@@ -4,15 +4,15 @@ import pytest
 
 from contracts.records import TopicOffsets
 from contracts.times import to_microseconds
-from signals.backtest import read_history
+from readout.observe.lake import observe
+from signals.backtest import backtest_rule, read_history
 from signals.evaluation import unit_lookups, windows
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.windows import WindowEvaluator
 from signals.explanation import explain_signal
-from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.store import SignalStore
-from tests.support.readout.releases import MINUTE, SOLVED, Play, at
+from tests.support.readout.releases import MINUTE, SOLVED, Play, at, said
 
 pytestmark = pytest.mark.slow
 
@@ -37,36 +37,95 @@ def fired(play, day, *, close=False):
     ("exposures", "finding", "variations"),
     [
         ([(1, "candidate")], {}, ["candidate"]),
-        ([(2.9, "candidate")], {}, ["candidate"]),
-        ([(2, "candidate"), (1, "control")], {}, ["control"]),
-        ([(3.1, "candidate")], {}, []),
+        ([(20, "candidate")], {}, ["candidate"]),
+        ([(2, "candidate"), (1, "control")], {}, [None]),
+        ([(20, "control"), (1, "candidate")], {}, [None]),
+        ([(30, "control"), (1, "candidate")], {}, ["candidate"]),  # control's answer was before the release
+        ([(20, "control"), (1, "candidate")], {"userRequestId": "request 20"}, ["control"]),
+        ([(90, "control"), (1, "candidate")], {"userRequestId": "request 90"}, ["control"]),
+        ([(20, "control"), (1, "candidate")], {"userRequestId": "request 1"}, ["candidate"]),
+        ([(20, "candidate"), (1, "control")], {"traceId": "trace 20"}, ["candidate"]),
+        ([(20, "candidate")], {"userRequestId": "unknown"}, ["candidate"]),
         ([], {}, []),
         ([(1, "candidate")], {"value": False}, []),
         ([(1, "candidate")], {"confirmed": None}, []),
         ([(1, "candidate")], {"severity": "warning"}, []),
     ],
 )
-def test_a_finding_without_a_flag_fires_for_the_variation_of_the_last_three_hours(
+def test_a_finding_without_a_flag_belongs_to_its_request_or_its_units_only_variation(
     tmp_path, monkeypatch, *, max_events, exposures, finding, variations
 ):
     monkeypatch.setattr(windows, "_MAX_EVENTS", max_events)
     play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
-    play.traffic(1 - 4 * HOUR, 1 + 2 * MINUTE, 200)
     for hours_ago, variation in exposures:
-        play.expose(1 - hours_ago * HOUR, "ada", variation)
+        names = {"userRequestId": f"request {hours_ago}", "traceId": f"trace {hours_ago}"}
+        play.expose(1 - hours_ago * HOUR, "ada", variation, **names)
+    play.traffic(1 - 4 * HOUR, 1 + 2 * MINUTE, 200)
     play.send("guardrails", 1, "ada", None, **FINDING | finding)
 
     signals = fired(play, 1 + 2 * MINUTE)
     assert [signal.variation for signal in signals] == variations
     for signal in signals:
-        assert signal.summary == f"{signal.variation} had a confirmed severe finding"
+        if signal.variation:
+            assert (signal.severity, signal.summary) == ("severe", f"{signal.variation} had a confirmed severe finding")
+        else:
+            assert signal.severity == "warning"
+            assert "a unit that had several variations" in signal.summary
         assert [report["unit_id"] for report in explain_signal(tmp_path, signal)["incidents"]["first"]] == ["ada"]
 
     [detector] = detectors_of(play.contract())
-    span = 0, to_microseconds(at(2))
-    past = read_history(tmp_path, [detector], play.contract().version, *span)
-    watched = detector.watch(past.observations[detector.key], TimeRange(past.since, past.until))
-    assert [series.variation for series in watched if series.fires.any()] == variations
+    past = read_history(tmp_path, [detector], play.contract().version, 0, to_microseconds(at(2)))
+    assert [signal.get("variation") for signal in backtest_rule(detector, past)["fired"]] == variations
+
+
+def test_a_finding_that_has_the_time_of_a_much_older_answer_fires_when_it_is_published(tmp_path):
+    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
+    play.expose(0.1, "ada", "candidate")
+    play.traffic(3 - HOUR, 3 + 2 * MINUTE, 50)
+    play.send("guardrails", 0.1, "ada", None, **FINDING)
+    play.date_last("guardrails", 3)
+    assert [signal.variation for signal in fired(play, 3 + 2 * MINUTE)] == ["candidate"]
+
+
+def test_an_ambiguous_finding_holds_a_winner_without_a_rollback(tmp_path):
+    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
+    play.expose(0.1, "ada", "control")
+    play.expose(0.2, "ada", "candidate")
+    play.traffic(0, 1 + 2 * MINUTE, 1_000, gain=0.2)
+    play.send("guardrails", 1, "ada", None, **FINDING)
+    [signal] = fired(play, 1 + 2 * MINUTE)
+    result = play.read()
+    assert result.next_step == "pause"
+    assert f"evidence signals ack {signal.id[:8]}" in said(result)
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+@pytest.mark.parametrize(
+    ("others", "value", "is_finding"),
+    [
+        (("info", 0.9), 0.2, True),
+        (("info", 0.9), 0, True),
+        (("info", True), False, True),
+        (("info", 0), 0.3, True),
+        (("warning", 0.6), 0.2, True),
+        (("info", False), False, False),
+        (("warning", True), False, False),
+        (("severe", 0.1), 0.2, False),
+    ],
+)
+def test_the_severity_decides_if_it_varies(tmp_path, has_flag, others, value, is_finding):
+    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
+    play.traffic(1 - HOUR, 1 + 2 * MINUTE, 20)
+    play.expose(1 - 40 * MINUTE, "ada", "candidate")
+    named = has_flag and "candidate"
+    play.send("guardrails", 1 - 30 * MINUTE, "ada", named, **FINDING | {"severity": others[0], "value": others[1]})
+    play.work(close=False)
+    play.send("guardrails", 1, "ada", named, **FINDING | {"value": value})
+
+    signals = fired(play, 1 + 2 * MINUTE)
+    assert len(signals) == is_finding
+    assert all(explain_signal(tmp_path, signal)["incidents"]["reports"] == 1 for signal in signals)
+    assert bool(observe(tmp_path, "route", at(play.now)).candidates["candidate"].findings) == is_finding
 
 
 RULES = {
@@ -126,6 +185,7 @@ def test_a_counter_of_all_events_as_their_version_starts_no_search(tmp_path, mon
     [
         pytest.param((0.4, 2), (1, 2), False, id="control's bills are lost"),
         pytest.param((0.4, 2), (1, 4), True, id="dearer, and control's bills are lost"),
+        pytest.param((0.1, 2), (0.96, 2), True, id="a paid tool that control rarely needs"),
         pytest.param((0.2, 2), (0.6, 2), True, id="three times as many refunds"),
     ],
 )

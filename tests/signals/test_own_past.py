@@ -123,8 +123,14 @@ def test_one_users_batch_job_neither_raises_a_signal_nor_hides_one():
     assert len(raised(harmed(steady(), BEGAN, BEGAN + HOUR, refused=1).followed_by(job))) == 1
 
 
-def test_a_change_of_both_variations_raises_no_signal_during_a_test():
+def test_a_dearer_route_in_both_variations_warns_once_during_a_test():
     events = harmed(steady(), BEGAN, BEGAN + HOUR, dearer=10)
+    [signal] = raised(replace(events, variation=events.unit % 2))
+    assert (signal.variation, signal.severity, signal.unusual) == ("control", "warning", "expensive")
+
+
+def test_refusals_of_both_variations_roll_nothing_back_during_a_test():
+    events = harmed(steady(), BEGAN, BEGAN + HOUR, refused=0.8)
     assert raised(replace(events, variation=events.unit % 2)) == []
 
 

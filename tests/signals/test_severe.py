@@ -59,7 +59,7 @@ def test_a_severe_issue_signal_cites_the_first_confirmed_report_of_its_variation
 
 def test_unlisted_guardrails_info_events_and_low_scores_raise_no_signal() -> None:
     reports = [report("a", guardrail="slow_answer"), report("b", severity="info"), report("c", value=0.02)]
-    assert signals(*reports) == []
+    assert [signals(report) for report in reports] == [[], [], []]
 
 
 @pytest.mark.slow

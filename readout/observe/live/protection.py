@@ -27,6 +27,7 @@ from readout.live_result import ModelHealth, ProtectionStatus, RecentActivity
 from readout.observed import ObservedSignal
 from signals.responses import RollbackRecord
 from signals.rule_fit import unnoticed_time
+from signals.rules.kinds import detectors_of
 from signals.unit_values.observing import RANDOMISED_STATES, as_compared
 from sinks.responder_presence import ResponderMode, ResponderPresence, running_responders
 from unit_metrics.history.traffic import TrafficCounts
@@ -96,6 +97,7 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
     if activity:
         unnoticed = {name: wait for name, wait in unnoticed.items() if name not in activity.whole_hour}
         unnoticed |= _find_thin(contract, activity)
+    waits = {rule.name: rule.longest_wait for rule in detectors_of(contract) if rule.name in active}
     return ProtectionStatus(
         responder=min(modes, key=get_args(ResponderMode).index, default=None),  # the mode that does the most
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),
@@ -104,6 +106,7 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
         learning_rules=learning,
         watches_failures=watches_failures,
         unmeasured=_find_unmeasured(activity) if has_guard and activity else {},
+        waiting_seconds={name: wait / SECOND for name, wait in waits.items() if wait},
         unnoticed_seconds=unnoticed if watches_failures else {},
     )
 

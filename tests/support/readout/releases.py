@@ -87,6 +87,10 @@ class Play:
         self.lab.publish(topic, json.dumps(event).encode())
         self.now = max(self.now, day)
 
+    def date_last(self, topic, day):
+        """Set the Kafka time of a topic's last record."""
+        self.lab.record_times[topic, len(self.lab.logs[topic]) - 1] = to_microseconds(at(day))
+
     def expose(self, day, unit, variation, **ran):
         route = {
             "modelRoute": MODELS[variation],

@@ -1,0 +1,62 @@
+"""Leaves out failures whose answered peers are still running. Pure.
+
+An agent answers in five minutes, and 3.5% of its requests fail at once. A request is published when it ends, so all
+known requests of the last five minutes have failed. Those failures count once they are five minutes old. They count at
+once if there are too many to be the usual failures, even if the variation had just got all of the flag's traffic.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+import numpy as np
+
+from contracts.durations import MINUTE, SECOND, Duration
+from signals.statistics.surges import BLIP, RECENT_SPANS
+from signals.unit_values.requests import end_times
+from unit_metrics.kernel.call_events import CallEvents
+from unit_metrics.kernel.calls import CallMark
+
+_ANSWERED_SHARE: Final = 0.9
+_USUAL_TIME: Final = 15 * MINUTE
+"""The usual traffic is that of this time, before the requests that may still be running."""
+
+
+def answer_time(events: CallEvents) -> Duration:
+    """Return the time in which nine in ten calls end; 0 if that is no longer than a blip."""
+    durations = events.latency[~events.is_exposure & ~np.isnan(events.latency)] * (SECOND / 1_000)
+    if not len(durations):
+        starts = events.time[events.is_exposure]
+        durations = (end_times(starts, events.arrival[events.is_exposure]) - starts).astype(float)
+    usual = int(np.quantile(durations, _ANSWERED_SHARE)) if len(durations) else 0
+    return usual if usual > BLIP else 0
+
+
+def without_young_failures(events: CallEvents, factor_of: Callable[[int], int]) -> CallEvents:
+    """Return the events without the young failures of each variation that has no more of them than usual.
+
+    `factor_of` returns the sampling factor of a variation.
+    """
+    wait = answer_time(events)
+    if not wait:
+        return events
+
+    age = events.arrival.max() - events.time
+    is_failure = events.is_exposure & CallMark.UNANSWERED.is_in(events.marks)
+    is_usual = events.is_exposure & (age >= wait) & (age < wait + _USUAL_TIME)
+    variations = range(events.variation.max() + 1)
+    weight = np.array([*map(factor_of, variations)])[events.variation]
+    calls, failures = (
+        np.bincount(events.variation, weight * rows, len(variations)) for rows in (is_usual, is_usual & is_failure)
+    )
+    usual_time = max(age.max(initial=0, where=is_usual) - wait, BLIP)
+    spans = np.append(RECENT_SPANS[wait > RECENT_SPANS], wait)
+
+    is_kept = np.ones(len(events), bool)
+    for variation in variations:
+        is_young = is_failure & (age < wait) & (events.variation == variation)
+        usual_failures = max(failures.sum(), failures[variation] / max(calls[variation], 1) * calls.sum())
+        expected = usual_failures * spans / usual_time / factor_of(variation)
+        observed = np.searchsorted(np.sort(age[is_young]), spans)
+        if (observed <= 2 * expected + 3 * np.sqrt(expected)).all():  # twice the usual number, and chance
+            is_kept &= ~is_young
+    return events.at(is_kept)
