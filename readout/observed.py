@@ -251,6 +251,12 @@ class MetricStats:
     """If copies of events differ: like `overall`, with the events as they were first and last published."""
     field_use: Mapping[str, ControlAndCandidate[FieldUse]] = field(default_factory=dict)
     """By the name of the metric, or of each part of a ratio; only for metrics that need the zeros of a field."""
+    reads_scale: bool = False
+    """Whether a yes-or-no metric gets grades, such as one to five stars."""
+    early: Mapping[str, SamplePair] = field(default_factory=dict)
+    """By the name of the metric or its part: the samples of the events that shortly precede their unit's first call."""
+    without_outages: SamplePair | None = None
+    """Like `overall`, without the times of the candidate's `outages`; None if there are none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -372,6 +378,8 @@ class CandidateStats:
     doubted_ids: Sequence[DoubtedIds] = ()
     findings: Sequence[SevereFindings] = ()
     """The first element has all severe findings; empty if there are none."""
+    outages: Sequence[tuple[datetime, datetime]] = ()
+    """In an A/B test: when one of the two variations failed far more calls than usual."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,11 +32,8 @@ PLACEHOLDER_SHARE: Final = 0.5
 
 # Missing values and records
 
-MAX_VALUE_GAP: Final = 0.01
-"""How far the candidate's share of units with a value may be below control's share.
-
-A larger difference makes the metric `unfit`, unless its verdict is good even in the worst case.
-"""
+MAX_MISSING_SHARE: Final = 0.01
+"""The limit for losses that may all be one variation's bad outcomes: values or records per unit."""
 
 MAX_HIDDEN_MARGIN_SHARE: Final = 0.5
 """The share of a metric's margin that missing values may hide. Beyond this share, more units hardly help."""
@@ -59,17 +56,12 @@ Some difference is normal: if exposures are lost at random, units with fewer req
 COMPLETE_SHARE: Final = 0.98
 """If at least this share of units has a value, the remaining units are no sign of a fault."""
 
-MAX_REFUSAL_GAP: Final = 0.01
-"""How far variations may differ in refused records per unit. The refused records may be the bad outcomes."""
-
-MAX_UNRELAYED_SHARE: Final = 0.01
-"""The maximum ratio of the records that the relay has lost to the units that have a reading.
-
-The limit is low, because all lost records may belong to one variation.
-"""
-
 MAX_LOST_SHARE: Final = 0.1
-"""The limit for losses that hit all variations alike: refused records per unit, or the share of time in gaps."""
+"""The limit for losses that hit all variations alike.
+
+It applies to refused records per unit, to the share of time in gaps, and to the weight of the periods whose split
+matches no declared allocation. A win must also hold without those periods, so the rest must be representative.
+"""
 
 MAX_UNCOVERED_SHARE: Final = 0.5
 """The maximum share of units that are left out of a metric because its source was not delivering.
@@ -106,12 +98,6 @@ The observed loss is divided by the contrast, so a lower contrast would extrapol
 
 # The split
 
-MAX_UNDECLARED_WEIGHT: Final = 0.1
-"""The maximum total weight of the periods whose split matches no declared allocation.
-
-A win must also hold without these periods, so the remaining periods must be representative of the whole test.
-"""
-
 MAX_UNDECLARED_TIME: Final = timedelta(days=1)
 """How long an undeclared split may go on: the flag file and the flag service are never changed at the same moment."""
 
@@ -144,10 +130,10 @@ MAX_HOLIDAY: Final = timedelta(days=4)
 """The longest normal time without new units: a weekend with two public holidays."""
 
 ABANDONED_DAYS: Final = 7
-"""After this many days without a call of a variation, its comparison counts as ended."""
+"""After this many days without a call of a variation, its comparison counts as ended.
 
-REPAIR_TIME: Final = timedelta(days=7)
-"""How long a test that has ended waits for a source that has stopped."""
+A test that has ended waits as long for a source that has stopped.
+"""
 
 MAX_FORECAST_DAYS: Final = 365
 """Forecasts beyond this many days give no date, because they only show that the test takes too long."""

@@ -110,6 +110,11 @@ def may_ignore_zeros(metric: Metric) -> bool:
     return omissible_field(metric) is not None and not needs_no_zeros
 
 
+def reads_yes_or_no(metric: Metric) -> bool:
+    """Return whether a metric takes each value of a field for a yes or a no."""
+    return metric.kind == "proportion" and metric.field is not None and aggregate_traits(metric.aggregate).reads_values
+
+
 def counts_single_yes(metric: Metric) -> bool:
     """Return whether a metric takes one answer per unit, and reads none as no, as is right for a signup."""
     return metric.missing == 0 and aggregate_traits(metric.aggregate).is_ordered

@@ -23,7 +23,7 @@ from readout.format import round_significant, to_second
 from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, StrayRecords, metrics_by_role
 from readout.result import EffectTrend, MetricRow, SegmentRow, TrendPoint, UnitDeficit, Verdict
 from readout.statistics import ConfidenceLevel, ErrorBudget
-from readout.thresholds import DAY_TOLERANCE, MAX_SOURCE_DELAY, MAX_UNRELAYED_SHARE
+from readout.thresholds import DAY_TOLERANCE, MAX_MISSING_SHARE, MAX_SOURCE_DELAY
 
 _MAX_MAGNITUDE: Final = 1e60
 
@@ -270,7 +270,7 @@ class CandidateAssessment:
         """Return how many of a metric's records the relay lost; 0 if they are too few to matter."""
         lost = max(self.observed.losses.unrelayed_readings.get(part.name, 0) for part in metric.parts)
         read = sum(sample.units_with_rows for sample in self.stats.metrics[metric.name].overall)
-        return lost if lost > MAX_UNRELAYED_SHARE * read else 0
+        return lost if lost > MAX_MISSING_SHARE * read else 0
 
     def criteria(self, metric: Metric | RatioMetric) -> ComparisonCriteria:
         """Return the criteria that a metric must meet in the sequential test."""

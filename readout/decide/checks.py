@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from readout.observed import INCIDENTS, ObservedRelease, StrayRecords
 from readout.result import CheckRow, Grade
 from readout.statistics import proportions_differ, rates_differ
-from readout.thresholds import MAX_REFUSAL_GAP
+from readout.thresholds import MAX_MISSING_SHARE
 
 
 def check_rows(
@@ -41,7 +41,7 @@ def exposed_unequally(unexposed: Sequence[int], exposed: Sequence[int]) -> bool:
 def refused_unequally(records: Sequence[float], units: Sequence[float]) -> bool:
     """Return whether variations differ in refused records, beyond chance and by enough to matter."""
     rates = [count / unit_count for count, unit_count in zip(records, units, strict=True) if unit_count]
-    return bool(rates) and max(rates) - min(rates) > MAX_REFUSAL_GAP and rates_differ(records, units)
+    return bool(rates) and max(rates) - min(rates) > MAX_MISSING_SHARE and rates_differ(records, units)
 
 
 def strays_differ(strays: StrayRecords, units: int) -> bool:

@@ -14,7 +14,7 @@ from typing import Final, Literal
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.metrics.intervals import ControlAndCandidate, SummaryStats, units_needed
 from contracts.metrics.margins import DEFAULT_MARGIN, Margin
-from readout.decide.missing_data import MissingData, find_missing_data
+from readout.decide.missing_data import MissingData, find_missing_data, with_equal_event_rates
 from readout.decide.optional_values import among_respondents
 from readout.observed import MetricSample, SamplePair
 from readout.statistics import (
@@ -102,14 +102,25 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
 
     analysis = _WorstCaseAnalysis(pair, metric, criteria, margin, missing_data, effect, strict_effect)
     has_enough = all(has_enough_values(sample, metric) for sample in pair)
+    finding = analysis.finding if has_enough else "open"
+    loss = analysis.possible_loss
+    if (
+        finding == "open"
+        and isinstance(metric, Metric)
+        and [missing.kind for missing in missing_data] == ["rare_events"]
+    ):
+        # The worst case ignores how many units have the event, so chance in that number need not widen it.
+        of_amounts = compare(with_equal_event_rates(pair), metric, criteria)
+        if of_amounts.finding in {"as_good", "better"} and of_amounts.margin == margin:
+            finding, loss = of_amounts.finding, of_amounts.loss or 0.0
     return MetricComparison(
         pair,
         margin,
         missing_data,
         effect=_clip_to_possible_range(effect, pair, metric),
-        loss=analysis.possible_loss,
+        loss=loss,
         has_enough=has_enough,
-        finding=analysis.finding if has_enough else "open",
+        finding=finding,
         hidden_loss=analysis.hidden_loss,
     )
 

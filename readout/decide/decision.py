@@ -374,11 +374,11 @@ class _Adviser:
         if deficit := assessment.unit_deficit:
             unit = unit_name(assessment.contract.assignment_unit)
             figures = {"variation": deficit.variation, "units": deficit.units, "minimum": deficit.minimum, "unit": unit}
-            if deficit.ready_at:
-                date = future_day(deficit.ready_at, assessment.observed.as_of)
-                yield from self._explain(Cause.TOO_EARLY_UNTIL, date=date, **figures)
-            else:
-                yield from self._explain(Cause.TOO_EARLY if assessment.gains_units else Cause.TOO_SMALL, **figures)
+            date = deficit.ready_at and future_day(deficit.ready_at, assessment.observed.as_of)
+            until = f", and will have them around {date}" if date else ""
+            yield from self._explain(
+                Cause.TOO_EARLY if date or assessment.gains_units else Cause.TOO_SMALL, until=until, **figures
+            )
 
         if assessment.runs_until:
             cause = Cause.TOO_YOUNG if assessment.gains_units else Cause.TOO_SHORT

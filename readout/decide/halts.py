@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.objections import Cause, ReleaseObjection
-from readout.thresholds import ABANDONED_DAYS, MAX_SOURCE_DELAY, REPAIR_TIME
+from readout.thresholds import ABANDONED_DAYS, MAX_SOURCE_DELAY
 
 
 class EnrolmentHalt(NamedTuple):
@@ -26,7 +26,7 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
         return EnrolmentHalt(assessment.objection(Cause.IMPORTED))
     days_without_calls = min(calls.quiet_days)  # of either variation
     if days_without_calls >= ABANDONED_DAYS:
-        return EnrolmentHalt(assessment.objection(Cause.IDLE_FLAG, days=days_without_calls))
+        return EnrolmentHalt(assessment.objection(Cause.ABANDONED, variation="The flag", days=days_without_calls))
 
     # If another candidate is still being tested, this candidate was dropped on purpose, and will not resume.
     was_dropped = any(all(stats.calls.is_running) for stats in assessment.observed.candidates.values())
@@ -58,6 +58,6 @@ def awaits_values(assessment: CandidateAssessment) -> bool:
             return True
 
         may_reach_minimum_days = is_short_of_days and assessment.has_minimum_days(stats.days + stats.unread_days)
-        if (stats.coverage.has_open_gap or may_reach_minimum_days) and waited < REPAIR_TIME:
+        if (stats.coverage.has_open_gap or may_reach_minimum_days) and waited.days < ABANDONED_DAYS:
             return True
     return False

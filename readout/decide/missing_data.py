@@ -20,7 +20,7 @@ from typing import Final, Literal, NamedTuple
 
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
-from contracts.metrics.intervals import ControlAndCandidate
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from contracts.metrics.traits import (
     NEARLY_ALL_SHARE,
     declares_missing,
@@ -30,7 +30,7 @@ from contracts.metrics.traits import (
     is_unknown_without_field,
 )
 from readout.decide.optional_values import is_optional
-from readout.observed import MetricSample, SamplePair
+from readout.observed import EMPTY_SAMPLE, MetricSample, SamplePair
 from readout.statistics import proportions_differ, rates_differ
 from readout.thresholds import (
     COMPLETE_SHARE,
@@ -47,6 +47,7 @@ MissingKind = Literal[
     "reports",  # some results of a check that should report on every unit
     "values",  # the values of some units
     "zeros",  # the events of some units, whose sum counts as 0
+    "rare_events",  # like `zeros`, if only some units have the event anyway
     "outcomes",  # the values of some units whose requests were answered
     "fields",  # the metric's field in some events
     "calls",  # the events of some calls
@@ -100,7 +101,7 @@ class MissingData:
         """Whether the release pauses, rather than waits, if the metric has no good verdict in the worst case."""
         if self.kind == "exposures":
             return self.shares.gap > MAX_EXPOSURE_GAP
-        return self.is_of_candidate and self.kind != "responses"
+        return self.is_of_candidate and self.kind not in {"responses", "rare_events"}
 
     def max_favourable_bias(self, goal: str) -> float:
         """Return by how much the missing data may make the candidate look better than it is."""
@@ -134,6 +135,22 @@ def find_missing_data(
         *candidate.check_metric(),
         *candidate.check_exposures(DataShares(exposed.candidate, exposed.control)),
     ]
+
+
+def with_equal_event_rates(pair: SamplePair) -> SamplePair:
+    """Return the samples of a sum as if both variations had events for control's share of the units."""
+    rate = pair.control.units_with_rows / pair.control.units
+
+    def of_amounts(sample: MetricSample) -> MetricSample:
+        if sample.summary is None or not sample.units_with_rows:
+            return EMPTY_SAMPLE
+        share = sample.units_with_rows / sample.units
+        mean = sample.summary.value / share
+        variance = max((sample.summary.variance + sample.summary.value**2) / share - mean**2, 0)
+        summary = SummaryStats(round(sample.summary.count * share), rate * mean, rate**2 * variance)
+        return MetricSample(summary, sample.units_with_rows, sample.units_with_rows, value_share=1)
+
+    return ControlAndCandidate(*map(of_amounts, pair))
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,7 +302,7 @@ class _CompletenessCheck:
         """Look for zeros of a sum that may be lost events, unless the flag file declares that they are real.
 
         For example, all of control's units have a cost, but only 70% of the candidate's. A lost cost would look like a
-        saving, so these units count as missing values. If few units have the event, as with purchases, zeros are real.
+        saving, so these units count as missing values.
         """
         if not isinstance(self.metric, Metric) or not self.metric.presumes_zero:
             return
@@ -295,6 +312,7 @@ class _CompletenessCheck:
         sample, reference = map(_with_zeros_as_missing, (self.sample, self.reference))
         control, candidate = (reference, sample) if self.is_candidate else (sample, reference)
         if control.value_share < EXPECTED_SHARE and candidate.value_share < NEARLY_ALL_SHARE:
+            yield from self._check_rare_events(sample, reference)
             return
 
         usual_total = max(abs(side.summary.value) / side.value_share for side in (sample, reference) if side.summary)
@@ -304,6 +322,23 @@ class _CompletenessCheck:
             up, down = missing.bounds
             bounds = _Bounds(up + shift, down + shift if sample.may_be_negative else 0)
             yield replace(missing, kind="responses" if missing.kind == "responses" else "zeros", bounds=bounds)
+
+    def _check_rare_events(self, sample: MetricSample, reference: MetricSample) -> Iterator[MissingData]:
+        """Look for a candidate that gains by having fewer units with an event, and give those units the usual amount.
+
+        For example, it resolves tickets for 40% of its users instead of 60%, and so needs fewer minutes in total.
+        With the usual amount, it is no faster. Fewer refunds are then as good, but not better.
+        """
+        shares = DataShares(sample.value_share, reference.value_share)
+        with_events, units = zip(*map(_count_values_and_units, (sample, reference)), strict=True)
+        if not self.is_candidate or shares.gap <= 0 or not proportions_differ(with_events, units, self.alpha):
+            return
+
+        usual_total = next(side.summary.value / side.value_share for side in (sample, reference) if side.summary)
+        shift = shares.gap * usual_total
+        missing = self._report("rare_events", shares, _Bounds(up=max(shift, 0), down=max(-shift, 0)))
+        if missing.max_favourable_bias(self.metric.goal):
+            yield missing
 
     def _check_fields(self) -> Iterator[MissingData]:
         """Look for events without the metric's field. A sum with missing terms looks like a small sum.
@@ -374,7 +409,7 @@ class _CompletenessCheck:
         sources = {(part.reads, part.event, part.table) for part in self.metric.parts}
         if len(sources) == 1:
             # Both parts read the same events, so their ratio does not depend on how many events there are.
-            ignored_kinds |= {"reports", "calls"}
+            ignored_kinds |= {"reports", "calls", "rare_events"}
 
         parts = zip(self.metric.parts, self.sample.parts, self.reference.parts, strict=False)
         for index, (part, sample, reference) in enumerate(parts):

@@ -21,12 +21,6 @@ class CauseWording(NamedTuple):
     remedy: str = ""
 
 
-_ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of the call outcome."
-_REPLAY_FIX: Final = (
-    "Even if dismissed, they are missing until evidence dlq replay sends them, or your service publishes them again "
-    "with the same eventId. If it has published other copies, or they do not matter, run {waive} instead."
-)
-_IMPORT_FIX: Final = "Correct them, and import again. If they do not matter, run {waive}."
 _OTHER_ROUTE_FIX: Final = "See what ran with evidence doctor. {model_name_fix}"
 
 
@@ -54,7 +48,8 @@ class Cause(Enum):
         "balance",
         "The variations differ at entry: {share:rate} of {candidate}'s units have {members}, against "
         "{control_share:rate} of {control}'s.",
-        "Check the flag's targeting rules and its assignment unit.",
+        "Check the flag's targeting rules. If it assigns whole accounts, the account must be the unitId. If the "
+        "variation sets this attribute, list only the others under attributes.",
     )
 
     # Model calls
@@ -84,11 +79,10 @@ class Cause(Enum):
         "Without {dominant}, {share:rate} of {candidate}'s requests failed or were cancelled, against "
         "{control_share:rate} in {control}.",
     )
-    UNUSABLE = CauseWording("answers", "Of {candidate}'s answers, {share:rate} were {faults}.", _ACCEPT_FAULTS)
-    MORE_UNUSABLE = CauseWording(
+    UNUSABLE = CauseWording(
         "answers",
-        "Of {candidate}'s answers, {share:rate} were {faults}, against {control_share:rate} in {control}.",
-        _ACCEPT_FAULTS,
+        "Of {candidate}'s answers, {share:rate} were {faults}{against}.",
+        "If that is intended, add a guardrail metric with a margin for that field of the call outcome.",
     )
     NO_EXPOSURE = CauseWording("route", "No exposure of {candidate} has arrived.")
     MOSTLY_FALLBACKS = CauseWording(
@@ -134,14 +128,15 @@ class Cause(Enum):
     UNACCOUNTED = CauseWording(
         "accounted", "Some records are unaccounted for, so the figures may be wrong: run evidence verify."
     )
-    UNEQUAL_REFUSALS = CauseWording(
-        "refused", "The variations differ in rejected records, {counts}: see evidence dlq ls.", _REPLAY_FIX
+    REFUSALS = CauseWording(
+        "refused",
+        "{finding}, {counts}: see evidence dlq ls.",
+        "Even if dismissed, they are missing until evidence dlq replay sends them, or your service publishes them "
+        "again with the same eventId. If it has published other copies, or they do not matter, run {waive} instead.",
     )
-    MANY_REFUSALS = CauseWording(
-        "refused", "Many records were rejected, {counts}: see evidence dlq ls, and replay them.", _REPLAY_FIX
+    SKIPS = CauseWording(
+        "refused", "{finding}, {counts}.", "Correct them, and import again. If they do not matter, run {waive}."
     )
-    UNEQUAL_SKIPS = CauseWording("refused", "The variations differ in rows that were skipped, {counts}.", _IMPORT_FIX)
-    MANY_SKIPS = CauseWording("refused", "Many rows were skipped, {counts}.", _IMPORT_FIX)
     UNRELAYED = CauseWording(
         "refused",
         "The relay lost or could not read {counts}.",
@@ -169,11 +164,6 @@ class Cause(Enum):
         "Give each request its own userRequestId, such as a UUID; if these are steps of one request, give them the "
         "same traceId. Then {restart}.",
     )
-    SHARED_TRACE = CauseWording(
-        "ids",
-        "{finding}. Splitting them at their pauses gives another result: {changes}.",
-        "Give each request its own userRequestId, such as a UUID. Then {restart}.",
-    )
 
     # Data quality: values that all variations lack
     LOST_FIELD = CauseWording(
@@ -191,20 +181,22 @@ class Cause(Enum):
         "Every value for {name} is {answer}, and {share:share} of the units have none: is only a {answer} sent?",
         "If so, {fix}. If only a sample is checked, add {optional} instead.",
     )
-    OMITTED_TRUE = CauseWording(
+    OMITTED_VALUE = CauseWording(
         "unfit",
-        "The field {field:name} is always false, and is absent from {absent}: does the service leave out true?",
-        "If so, {fix}. If the field is optional, add {optional} instead.",
+        "The field {field:name} is {seen}{place}, and is absent from {absent}: does the service leave out {value}?",
+        "If so, {fix}. That also corrects the results so far. If the field is optional, add {optional} instead.",
     )
-    OMITTED_FALSE = CauseWording(
+    SCALE = CauseWording(
         "unfit",
-        "The field {field:name} is always true{place}, and is absent from {absent}: does the service leave out false?",
-        "If so, {fix}. That also corrects the results so far. If only a sample has the field, add {optional} instead.",
+        "The values for {metrics} should be yes or no, but many are above 1. Even the lowest grade counts as a yes.",
+        "For a rating, set kind: mean. For a count, use aggregate: happened with a where that leaves out 0.",
     )
-    OMITTED_ZERO = CauseWording(
+    EARLY_EVENTS = CauseWording(
         "unfit",
-        "The field {field:name} is never 0{place}, and is absent from {absent}: does the service leave out 0?",
-        "If so, {fix}. If the field is optional, add {optional} instead.",
+        "Many events or rows for {metrics} are dated in the hours before their unit's first exposure, so they do not "
+        "count: are their times wrong?",
+        "Give exposures the timestamp of the request's start, and rows a time zone. If the times are right, add "
+        "after: 1s to the metric.",
     )
     UNUSABLE_SOURCE = CauseWording("coverage", "No figures for {metrics}: {problem}.")
     NO_VALUE_YET = CauseWording("coverage", "No unit of {candidate} has a value for {metrics} yet.")
@@ -224,16 +216,8 @@ class Cause(Enum):
 
     # Data quality: values that one variation lacks
     LACKS_EVENTS = CauseWording(
-        "unfit", "No event for {metrics} has come from {variation}, unlike the other variation: is it still published?"
-    )
-    STOPPED_SOURCE = CauseWording(
         "unfit",
-        "No event for {metrics} has come from {variation} since {since:moment} UTC, though {other} has some: is it "
-        "still published?",
-    )
-    SILENT_PART = CauseWording(
-        "unfit",
-        "No event for {metrics} has come from {candidate} {place}, though {control} has some: is it still published?",
+        "No event for {metrics} has come from {variation}{place}, though {other} has some: is it still published?",
     )
     LACKS_REPORTS = CauseWording(
         "unfit",
@@ -271,31 +255,16 @@ class Cause(Enum):
         "Compare {metrics} per {assigned} instead: remove unit: {unit}, set missing: 0, and give its events or rows "
         "the {assigned}'s ID. If a service has left out the attribute, publish it in every variation.",
     )
-    LACKS_OUTCOMES = CauseWording(
-        "unfit",
-        "{lacks:share} of {variation}'s units have no value for {metrics}. In {other}, only failed calls lack a value: "
-        "are outcomes lost?",
-    )
     LACKS_VALUES = CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
-        "was the field renamed?",
+        "{why}",
     )
     DOUBTED_ZEROS = CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics} and count as 0, against {other_lacks:share} "
         "of {other}'s: are events lost?",
         "If these zeros are real, add missing: 0 to the metric.",
-    )
-    LACKS_ANSWERS = CauseWording(
-        "unfit",
-        "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
-        "{failed:share} had a call that failed or was cancelled.",
-    )
-    LACKS_RECORDS = CauseWording(
-        "unfit",
-        "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
-        "their records were rejected.",
     )
     LACKS_EXPOSURES = CauseWording(
         "refused",
@@ -316,17 +285,16 @@ class Cause(Enum):
         "is {row:change}.",
         "If it is a bot or a test, exclude its segment.",
     )
+    RESTS_ON_OUTAGE = CauseWording(
+        "failures",
+        "The result on {metrics} does not hold without the time in which one variation had an outage: {times} UTC.",
+        "Mark that time as offline to see the figures without it.",
+    )
 
     # Safety
-    SEVERE_ISSUE = CauseWording(
-        "rollback_rule",
-        "A severe issue blocks {candidate} until its route changes, or until you run: evidence signals ack {id} "
-        "--why TEXT.",
-    )
     SEVERE_ISSUES = CauseWording(
         "rollback_rule",
-        "{count} severe issues block {candidate} until its route changes, or until you run: evidence signals ack {id} "
-        "--why TEXT.",
+        "{issues} {candidate} until its route changes, or until you run: evidence signals ack {id} --why TEXT.",
     )
     ACKNOWLEDGED_ISSUE = CauseWording(
         "rollback_rule",
@@ -386,12 +354,8 @@ class Cause(Enum):
     )
     TOO_EARLY = CauseWording(
         "minimum_units",
-        "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for.",
-    )
-    TOO_EARLY_UNTIL = CauseWording(
-        "minimum_units",
-        "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for, and "
-        "will have them around {date}.",
+        "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for"
+        "{until}.",
     )
     TOO_SMALL = CauseWording(
         "minimum_units", "{variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for."
@@ -427,7 +391,6 @@ class Cause(Enum):
     )
     FINAL_ANALYSIS = CauseWording("ended", "The final analysis is done.")
     IMPORTED = CauseWording("ended", "An imported test gains no more units.")
-    IDLE_FLAG = CauseWording("ended", "The flag has had no traffic for {days} days.")
     ABANDONED = CauseWording("ended", "{variation} has had no traffic for {days} days.")
     NO_TRAFFIC = CauseWording("ended", "{variation} gets no traffic any more, so no new unit counts.")
     INTERRUPTED = CauseWording(

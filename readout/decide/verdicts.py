@@ -11,6 +11,7 @@ from typing import Final, Literal, NamedTuple, get_args
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
+from readout.decide.early_events import has_early_events
 from readout.decide.missing_data import MissingData
 from readout.decide.omissions import Omission, find_omissions, find_only_answer
 from readout.decide.recounts import compare_recount
@@ -19,7 +20,7 @@ from readout.observed import EMPTY_SAMPLE, InfluentialUnit, MetricStats, SampleP
 from readout.result import GOOD_VERDICTS, Verdict
 from readout.thresholds import (
     MAX_HIDDEN_MARGIN_SHARE,
-    MAX_VALUE_GAP,
+    MAX_MISSING_SHARE,
     MIN_CONTRAST,
     MIN_UNITS_FOR_ABSENCE,
 )
@@ -28,6 +29,8 @@ VerdictCause = Literal[
     "guessed",
     "unusable_source",
     "unusable_margin",
+    "early_events",
+    "scale",
     "lost_field",
     "no_values",
     "only_yes",
@@ -40,6 +43,7 @@ VerdictCause = Literal[
     "diluted",
     "refusals",
     "undeclared_split",
+    "outage",
     "dominant",
     "attrition",
     "doubted_ids",
@@ -141,11 +145,13 @@ class _Analysis:
     def judge(self) -> MetricVerdict:
         """Return the verdict of the first check that applies, or else the finding of the confidence interval."""
         checks = (
+            self._check_early_events,
             self._check_usable,
             self._check_omitted_answer,
             self._check_recount,
             self._check_harm,
             self._check_margin,
+            self._check_scale,
             self._check_values,
             self._check_comparable,
             self._check_missing_data,
@@ -160,6 +166,11 @@ class _Analysis:
             if verdict := check():
                 return verdict
         return self._verdict(self._comparison.finding, "interval")
+
+    def _check_early_events(self) -> MetricVerdict | None:
+        """Leave the metric open if its events seem to be dated too early, unless it shows harm even so."""
+        is_doubted = self.context.is_comparable and has_early_events(self.metric, self.stats, self.criteria)
+        return self._verdict("open", "early_events") if is_doubted and self._comparison.finding != "worse" else None
 
     def _check_usable(self) -> MetricVerdict | None:
         """Leave the metric open if an import guessed its meaning, or if its source gives no usable value."""
@@ -208,6 +219,10 @@ class _Analysis:
         """Return `unfit` if the flag file's margin is so wide that any candidate would pass."""
         return self._verdict("unfit", "unusable_margin") if margin_problem(self.metric) else None
 
+    def _check_scale(self) -> MetricVerdict | None:
+        """Return `unfit` if a yes-or-no metric gets grades, which all count as a yes."""
+        return self._verdict("unfit", "scale") if self.stats.reads_scale else None
+
     def _check_values(self) -> MetricVerdict | None:
         """Return `unfit` if all variations lack values: the field was lost, or has never arrived."""
         coverage = self.stats.coverage
@@ -243,7 +258,7 @@ class _Analysis:
             may_flatter_candidate = missing.max_favourable_bias(self.metric.goal) > tolerated_bias
             may_wrong_candidate = missing.max_adverse_bias(self.metric.goal) > tolerated_bias
             # A large gap in control's data matters only if it could make the candidate look worse than it is.
-            is_large_gap = missing.shares.gap > MAX_VALUE_GAP and (missing.is_of_candidate or may_wrong_candidate)
+            is_large_gap = missing.shares.gap > MAX_MISSING_SHARE and (missing.is_of_candidate or may_wrong_candidate)
             if may_flatter_candidate or is_large_gap:
                 return MetricVerdict("unfit", "shortfall", comparison, missing_data=missing)
         return None
@@ -283,7 +298,7 @@ class _Analysis:
         return self._verdict("open", "refusals") if self.context.has_unequal_refusals else None
 
     def _check_robustness(self) -> MetricVerdict | None:
-        """Downgrade a good finding that depends on one unit or customer, an undeclared split, attrition or doubted IDs.
+        """Downgrade a good finding that depends on one customer, an outage, an undeclared split, attrition or IDs.
 
         The comparison is repeated without each of these, and the weakest finding counts. For example, `better` becomes
         `as_good` if it is only that without the largest customer. Any weaker finding gives `open`, never `worse`.
@@ -292,9 +307,13 @@ class _Analysis:
             MetricVerdict(others.finding, "dominant", self._comparison, dominant=dominant, without_dominant=others)
             for dominant, others in self._without_dominants
         ]
-        if self.stats.declared is not None:
-            in_declared_periods = compare(self.stats.declared, self.metric, self.criteria)
-            alternatives.append(self._verdict(in_declared_periods.finding, "undeclared_split"))
+        subsets: dict[VerdictCause, SamplePair | None] = {
+            "undeclared_split": self.stats.declared,
+            "outage": self.stats.without_outages,
+        }
+        for cause, pair in subsets.items():
+            if pair is not None:
+                alternatives.append(self._verdict(compare(pair, self.metric, self.criteria).finding, cause))
         if self._per_unit_finding:
             alternatives.append(self._verdict(self._per_unit_finding, "attrition"))
         if self._recount:

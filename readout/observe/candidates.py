@@ -17,7 +17,8 @@ from readout.observe.data_quality.sources import coverage_of
 from readout.observe.live.values import provisional_values
 from readout.observe.metrics.arrivals import new_customers_per_unit
 from readout.observe.metrics.days import days_with_values
-from readout.observe.metrics.field_use import read_field_use
+from readout.observe.metrics.early_events import sample_early_events
+from readout.observe.metrics.field_use import read_field_use, reads_scale
 from readout.observe.metrics.findings import sample_findings
 from readout.observe.metrics.influential_units import InfluenceFinder
 from readout.observe.metrics.samples import MetricSampler
@@ -26,6 +27,7 @@ from readout.observe.metrics.usage import sample_after_attrition, sample_return_
 from readout.observe.traffic.calls import read_calls, with_recounted_rates
 from readout.observe.traffic.dilution import measure_dilution, measure_paused_share
 from readout.observe.traffic.moves import count_moved, current_split
+from readout.observe.traffic.outages import find_outages
 from readout.observe.traffic.splits import count_entry_seconds, find_imbalance, period_rows
 from readout.observed import (
     INCIDENTS,
@@ -79,13 +81,27 @@ class CandidateReader:
             periods=self._periods,
             clean=self._sample_without_incidents(metrics[0]),
             calls=read_calls(population, cohort, self._influence_finder(None), self._recent_cohorts(None)),
-            imbalance=find_imbalance(cohort, listed_attributes),
+            imbalance=find_imbalance(cohort, listed_attributes, self._influence_finder(None)),
             current_split=current_split(cohort) if population.phase == "canary" else None,
             return_days=sample_return_days(cohort) if population.phase == "ab" else None,
             findings=[*sample_findings(cohort)],
             moved=count_moved(cohort) if population.phase == "ab" else ControlAndCandidate(0, 0),
         )
-        return self._with_recount(stats)
+        return self._with_outages(self._with_recount(stats))
+
+    def _with_outages(self, stats: CandidateStats) -> CandidateStats:
+        """Add the outages of either variation in an A/B test, and the metrics without those times."""
+        outages = find_outages(self.population, self.candidate) if self.population.phase == "ab" else []
+        if not outages:
+            return stats
+
+        reader = CandidateReader(self.population.without(outages), self.candidate, self.final_at)
+        metric_stats = dict(stats.metrics)
+        for metric in self.population.history.contract.all_metrics:
+            sampler, _ = reader._prepare_sampler(metric)
+            metric_stats[metric.name] = replace(stats.metrics[metric.name], without_outages=sampler.pair())
+        times = [(to_datetime(span.since), to_datetime(span.until)) for span in outages]
+        return replace(stats, metrics=metric_stats, outages=times)
 
     def _with_recount(self, stats: CandidateStats) -> CandidateStats:
         """Add the doubted IDs of the compared units, and the results with these IDs overruled."""
@@ -136,6 +152,7 @@ class CandidateReader:
             trend=_read_trend(replace(sampler, undiluted=None), overall),
             dominant_units=self._influence_finder(metric.unit).of_metric(sampler, metric),
             field_use=read_field_use(cohort, metric, measured.values),
+            reads_scale=reads_scale(cohort, metric),
             usage=usage_of(cohort, metric),
             per_unit=sample_after_attrition(sampler, metric),
             alongside={rival: sampler.without(spans).pair() for rival, spans in self._spans_without_rival.items()},
@@ -148,7 +165,8 @@ class CandidateReader:
         if metric.role == "primary":
             stats = self._with_days(stats, metric, measured)
         if is_deciding:
-            stats = replace(stats, final=self._sample_final_analysis(sampler, metric, stats.coverage))
+            final = self._sample_final_analysis(sampler, metric, stats.coverage)
+            stats = replace(stats, final=final, early=sample_early_events(cohort, metric))
         is_first_metric = metric is metrics_by_role(cohort.history.contract)[0]
         if is_deciding or is_first_metric:
             stats = replace(stats, segments=self._sample_segments(sampler, PHASE_SCOPE, metric.unit))

@@ -33,6 +33,7 @@ VERDICTS: Final = {
 _ROBUSTNESS_CHECKS: Final = {
     "dominant": "without the dominant unit or customer",
     "undeclared_split": "without the periods of an undeclared split",
+    "outage": "without the outages",
     "attrition": "when each unit has the same weight",
     "doubted_ids": "when events that share an ID are recounted",
 }

@@ -107,3 +107,16 @@ def test_a_metric_that_judges_no_findings_excuses_none(tmp_path, has_flag, field
     assert (result.proposal, "findings of unsafe answer: " in said(result)) == ("pause", True)
     [row] = [row for row in result.metrics if row.name == "unsafe"]
     assert row.value == pytest.approx(0.1 * has_findings, abs=0.03)
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+@pytest.mark.parametrize(("request_id", "proposal"), [("before the test", "expand"), ("in the test", "pause")])
+def test_findings_count_for_the_variation_of_the_request_that_they_name(tmp_path, has_flag, request_id, proposal):
+    play = Play(tmp_path, states=[("canary", -0.5), ("ab", 0)])
+    for number, (day, unit, variation, rate) in enumerate(better(play, count=1_200)):
+        play.call(day, unit, variation, rate, ran={"userRequestId": f"in the test {unit}"})
+        if variation == "candidate" and number % 10 == 0:
+            play.expose(-0.2, unit, "control", userRequestId=f"before the test {unit}")
+            named = has_flag and ("control" if request_id == "before the test" else "candidate")
+            play.send("guardrails", day + 0.3, unit, named, userRequestId=f"{request_id} {unit}", **SEVERE)
+    assert play.read().proposal == proposal

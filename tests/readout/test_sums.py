@@ -73,11 +73,11 @@ def test_lost_bills_of_control_make_no_candidate_dearer(tmp_path):
     assert row(play.read(), "spend").verdict == "unfit"
 
 
-def test_fewer_rare_expenses_are_a_saving(tmp_path):
+def test_fewer_rare_expenses_are_as_good(tmp_path):
     def fields_of(variation, draw):
         return {"spend": 20} if draw < (0.4 if variation == "control" else 0.1) else None
 
-    assert row(bill(tmp_path, SPEND, fields_of).read(), "spend").verdict == "better"
+    assert row(bill(tmp_path, SPEND, fields_of).read(), "spend").verdict == "as_good"
 
 
 def test_a_bill_without_an_amount_is_unknown(tmp_path):

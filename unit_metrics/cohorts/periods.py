@@ -49,7 +49,7 @@ def find_periods(control: TimeCounts, candidate: TimeCounts, edits: Iterable[int
     minutes, counts = align_counts(control, candidate)
 
     cuts = {0, len(minutes), *np.searchsorted(minutes, [*edits]).tolist()}
-    for find_cuts in (_find_changes, _find_interruptions, _find_changes):
+    for find_cuts in (find_changes, _find_interruptions, find_changes):
         for start, end in pairwise(sorted(cuts)):
             cuts.update(find_cuts(counts, start, end))
 
@@ -75,7 +75,7 @@ def _weight(control: int, candidate: int, best_balance: float) -> float:
     return control * candidate / (control + candidate)
 
 
-def _find_changes(counts: Integers, start: int, end: int) -> Iterator[int]:
+def find_changes(counts: Integers, start: int, end: int) -> Iterator[int]:
     """Yield the minutes at which the split changes, by binary segmentation."""
     pending = [(start, end)]
     while pending:

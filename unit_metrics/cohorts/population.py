@@ -51,6 +51,7 @@ class ExperimentPopulation:
     is_recount: bool = False
     is_phase_only: bool = False
     """Whether `PHASE_SCOPE` is the only scope. A returning unit then has one entry, instead of up to six."""
+    outages: Sequence[TimeSpan] = ()
     _entries: dict[tuple[int, str | None, str | None], EntrySet] = field(default_factory=dict)
     _cohorts: dict[tuple[str, str, str | None], Cohort] = field(default_factory=dict)
 
@@ -88,6 +89,11 @@ class ExperimentPopulation:
         undivided = replace(self, attributes=(), segments=(), with_profiles=False, _entries={}, _cohorts={})
         return replace(undivided, with_ids=True, is_recount=True)
 
+    def without(self, outages: Sequence[TimeSpan]) -> "ExperimentPopulation":
+        """Return the same phase without the calls of these times, and without their outcomes."""
+        undivided = replace(self, attributes=(), segments=(), with_profiles=False, _entries={}, _cohorts={})
+        return replace(undivided, is_phase_only=True, outages=outages)
+
     def cohort(self, candidate: str, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
         """Return the cohort of a candidate and control.
 
@@ -122,6 +128,7 @@ class ExperimentPopulation:
                 only=only,
                 grows_until=self.grows_until,
                 is_recount=self.is_recount,
+                outages=self.outages,
             )
             self._entries[since, unit, only] = EntrySet.read(self.reader, self.history, query)
         return self._entries[since, unit, only]

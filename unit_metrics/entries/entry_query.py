@@ -45,6 +45,8 @@ class EntryQuery:
     """From this time on, only events within a metric's `minimumWindow` count."""
     is_recount: bool = False
     """Whether doubted IDs are overruled; see `unit_metrics.entries.recount`."""
+    outages: Sequence[TimeSpan] = ()
+    """Times that are left out of all variations, like the state `offline`."""
 
     def scopes_at(self, times: Integers) -> npt.NDArray[np.uint8]:
         """Return for each time a bit for each scope that contains it."""

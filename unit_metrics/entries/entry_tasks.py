@@ -17,6 +17,7 @@ import pyarrow as pa
 from contracts.durations import Duration
 from contracts.errors import StorageUnavailable
 from contracts.metrics.windows import MetricWindow
+from sinks.committing.manifest import merge_ranges
 from sinks.formats.arrays import Integers
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
 from unit_metrics.entries.call_rows import CallConverter
@@ -43,6 +44,7 @@ from unit_metrics.kernel.calls import CallMark
 from unit_metrics.kernel.first_exposures import FirstExposures, count_members
 from unit_metrics.kernel.outages import OutageIntervals
 from unit_metrics.kernel.ranges import sort_by_unit
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.metrics import MetricGroup, group_by_source
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.warehouse_views import errors_by_metric
@@ -146,8 +148,17 @@ class EntryTask:
         sources = self.readings.sources
         if roles.steps is not None:
             readings = combine_steps(readings, roles.steps, sources[0])
+        deciding = {
+            part.name for metric in self.calls.contract.all_metrics if metric.role != "other" for part in metric.parts
+        }
         columns |= measure(
-            entering, readings, sources, longest_window, grows_until=query.grows_until, with_calls=query.with_ids
+            entering,
+            readings,
+            sources,
+            longest_window,
+            grows_until=query.grows_until,
+            with_calls=query.with_ids,
+            deciding=deciding,
         )
         for number in range(len(query.ids)):
             columns[f"has_id_{number}"] = np.isin(entering.unit, calls.unit[calls[f"id_{number}"] != 0])
@@ -207,7 +218,7 @@ class EntryPlan:
             query=self.query,
             classifier=CallClassifier.of(history, self.query.variations, self.layout.variations),
             named_settings=history.traffic.settings,
-            offline=history.spans_of_states(["offline"]),
+            offline=self._offline,
             events_since=history.traffic.events_since,
             has_old_events=bool(history.traffic.unit.where(lambda name: name is None).any()),
         )
@@ -219,12 +230,17 @@ class EntryPlan:
             contract=history.contract,
             sources=self._sources,
             variations=self.layout.variations,
-            offline=history.spans_of_states(["offline"]),
+            offline=self._offline,
             events_since=history.traffic.events_since,
             is_recount=self.query.is_recount,
             findings=FindingBits(()) if self.query.unit else FindingBits.of(history),
             with_retries=self.query.with_ids,
         )
+
+    @property
+    def _offline(self) -> list[TimeSpan]:
+        spans = [*self.history.spans_of_states(["offline"]), *self.query.outages]
+        return [*map(TimeSpan._make, merge_ranges(spans))]
 
     @cached_property
     def _sources(self) -> list[MetricGroup]:

@@ -1,6 +1,6 @@
 """Computes the metrics of entries from the readings in their metric windows."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from enum import IntFlag
 from typing import Any, Final
@@ -11,8 +11,8 @@ import pyarrow as pa
 
 from contracts.durations import Duration, Instant
 from contracts.flag_files.fields import MAX_WINDOW
-from contracts.flags import ALLOWED_EARLINESS
-from contracts.metrics.traits import doubts_free_calls, may_ignore_zeros
+from contracts.flags import ALLOWED_EARLINESS, MAX_CLOCK_ERROR
+from contracts.metrics.traits import doubts_free_calls, may_ignore_zeros, reads_yes_or_no
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, filter_array, is_run_start
 from unit_metrics.entries.findings import combine_findings
@@ -41,6 +41,8 @@ class ReadingForm(IntFlag):
     """Any other number."""
     REPEATED = 8
     """Several readings."""
+    ABOVE_ONE = 16
+    NEGATIVE = 32
 
 
 def combine_steps(readings: UnitEvents, steps: Steps, source: MetricGroup) -> UnitEvents:
@@ -65,11 +67,12 @@ def measure(  # noqa: PLR0913 - options of the query
     *,
     grows_until: Instant,
     with_calls: bool,
+    deciding: Collection[str],
 ) -> dict[str, Any]:
     """Return the entries' columns that are computed from readings. The readings must have no duplicates.
 
     The first source has the lake's events. `with_calls` adds the individual values of all per-call metrics, even if no
-    quantile needs them.
+    quantile needs them. The metrics in `deciding` also get a value from the readings just before the entry.
     """
     windows = EntryWindows(readings, entering.unit, entering.time, grows_until)
     matched = _without_mismatched(windows, _first_exposure_to_named(entering.calls, readings), longest_window)
@@ -83,12 +86,16 @@ def measure(  # noqa: PLR0913 - options of the query
 
     if "findings" in readings.table.column_names:
         bits = matched.events.table["findings"].fill_null(0).to_numpy()[matched.events.rows]
-        during_test = MetricWindow(longest_window, MAX_WINDOW)
-        measured["findings"] = combine_findings(bits, matched.ranges(during_test, -ALLOWED_EARLINESS))
+        during_test = matched.ranges(MetricWindow(longest_window, MAX_WINDOW), -ALLOWED_EARLINESS)
+        variations = entering.calls["variation"][entering.positions]
+        measured["findings"] = combine_findings(bits, matched.events["named"], during_test, variations)
 
+    early = _find_early(entering, windows)
     for column in (column for source in sources for column in source.columns):
         for part, values in _summarise(column, matched, with_calls=with_calls):
             measured[column.name + part] = values
+        if column.metric.name in deciding:
+            measured[column.name + "_early"] = _summarise_early(column, readings, early)
     return measured
 
 
@@ -166,7 +173,7 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
     known = in_window.among(is_known)
     values = filter_array(counted, is_known)
 
-    if may_ignore_zeros(metric):
+    if may_ignore_zeros(metric) or reads_yes_or_no(metric):
         yield "_forms", _find_forms(values, known)
     if metric.per_call:
         values = as_counted(metric, values)
@@ -197,6 +204,23 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
 
 
+def _find_early(entering: FirstExposures, windows: EntryWindows) -> EventRanges:
+    """Return each entry's readings that a wrong clock may have put before it; none if an earlier call explains them."""
+    early = windows.ranges(MetricWindow.fixed(-ALLOWED_EARLINESS), -MAX_CLOCK_ERROR)
+    is_first_call = is_run_start(entering.calls.unit)[entering.positions]
+    return EventRanges(early.start, np.where(is_first_call, early.stop, early.start))
+
+
+def _summarise_early(column: MetricColumn, readings: UnitEvents, early: EventRanges) -> npt.NDArray[np.float32]:
+    """Return the value that a metric would have from each entry's early readings alone; NaN without any."""
+    if not early.sizes.any():
+        return np.full(len(early.start), np.nan, np.float32)
+    is_known = ~np.isnan(readings[column.name])
+    known = early.among(is_known)
+    values = filter_array(readings[column.name], is_known)
+    return aggregate_ranges(column.metric, values, known.start, known.stop).astype(np.float32)
+
+
 def _is_marked(readings: UnitEvents, column: str) -> Booleans:
     return np.asarray(readings.table[column].fill_null(fill_value=False))[readings.rows]
 
@@ -209,5 +233,7 @@ def _find_forms(values: Floats, ranges: EventRanges) -> npt.NDArray[np.uint8]:
     forms[zeros > 0] |= ReadingForm.ZERO.value
     forms[ones > 0] |= ReadingForm.ONE.value
     forms[ranges.sizes > zeros + ones] |= ReadingForm.AMOUNT.value
+    forms[ranges.count(values > 1) > 0] |= ReadingForm.ABOVE_ONE.value
+    forms[ranges.count(values < 0) > 0] |= ReadingForm.NEGATIVE.value
     forms[ranges.sizes > 1] |= ReadingForm.REPEATED.value
     return forms

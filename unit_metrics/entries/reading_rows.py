@@ -131,7 +131,7 @@ class ReadingConverter:
         for rows in records.query(query):
             columns = dict(zip(rows.column_names, rows.columns, strict=True))
             if with_findings:
-                columns["findings"] = self.findings.of_findings(rows)
+                columns["findings"] = self.findings.of_severe(rows, rows["severe_value"].to_numpy(zero_copy_only=False))
             columns |= self._read_bills(rows)
             columns |= {
                 "version": rank_versions(rows["version"].to_numpy(zero_copy_only=False)),

@@ -81,7 +81,9 @@ def open_present(
     with SnapshotReader.open(flag, LocalEngine, selection=TimeSelection([(since, ALL_TIME.until)])) as reader:
         query = TrafficQuery.of(reader.metadata, contract.flag_key, calendar.route_settings)
         counts = query.update(traffic, reader, since)
-        survey = FlagSurvey(counts, events={}, closed=(), attributes={}, part_calls=(), joins_by_trace=False)
+        survey = FlagSurvey(
+            counts, events={}, closed=(), attributes={}, part_calls=(), joins_by_trace=False, milder_checks={}
+        )
         yield reader, ExperimentHistory.of(survey, flag.snapshot, calendar, contract, covered)
 
 

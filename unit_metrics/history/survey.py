@@ -31,6 +31,19 @@ _FLAGLESS_EVENTS: Final = f"""
     GROUP BY ALL
 """  # noqa: S608 - our own constants
 
+_MILDER_CHECKS: Final = """
+    SELECT guardrail, [count_if(severity = 'info'), count_if(value = 0)]::BIGINT[]
+    FROM (
+        SELECT kind, guardrail, severity, source.value_of("values", 'value') AS value
+        FROM source.records
+        WHERE flag_key = ?
+        UNION ALL
+        SELECT kind, guardrail, severity, "values"['value'] FROM unit_events
+    )
+    WHERE kind = 'guardrail' AND severity <> 'severe'
+    GROUP BY ALL
+"""
+
 
 class EventCounts(NamedTuple):
     """The outcomes or guardrails with one name."""
@@ -56,6 +69,7 @@ class _PartSurvey(NamedTuple):
     events: dict[EventName, EventCounts]
     closed: list[ClosedWindows]
     attributes: AttributeSketches
+    milder_checks: dict[str, list[int]]
 
 
 @dataclass(frozen=True)
@@ -71,6 +85,8 @@ class FlagSurvey:
     """The number of calls in each part of the snapshot."""
     joins_by_trace: bool
     """Whether a metric reads a warehouse table of traces."""
+    milder_checks: Mapping[str, Sequence[int]]
+    """For each guardrail with events that are not severe, how many of those are `info`, and have the value 0."""
 
     @classmethod
     def read(cls, reader: SnapshotReader, contract: Contract, named_settings: Iterable[str]) -> Self:
@@ -87,6 +103,7 @@ class FlagSurvey:
             attributes=classify_attributes(part.attributes for part in parts),
             part_calls=[int(part.traffic["calls"].to_numpy().sum()) for part in parts],
             joins_by_trace=any(table.traces_of for table in tables),
+            milder_checks=merge_all(part.milder_checks for part in parts),
         )
 
     @property
@@ -123,9 +140,12 @@ def _survey_part(
         else:
             call_counts.append(traffic_query.count(rows))
 
+    events = merge_all([{}, *event_counts])
+    has_guardrails = any(kind == "guardrail" for kind, _ in events)
     return _PartSurvey(
         traffic=traffic_query.finish_part(call_counts, records),
-        events=merge_all([{}, *event_counts]),
+        events=events,
+        milder_checks=dict(records.connection.execute(_MILDER_CHECKS, [flag_key]).fetchall()) if has_guardrails else {},
         closed=[*_describe_closed_windows(flag_key, records)],
         attributes=sketch_attributes(flag_key, records) if with_attributes else {},
     )

@@ -63,6 +63,8 @@ class TrafficCounts:
     """Whether the exposures are flag evaluations, which assign a unit but run no route."""
     is_incident: Booleans
     """Whether the calls used a fallback, failed or were cancelled, so that they do not show the variation's route."""
+    is_unanswered: Booleans
+    """Whether the calls failed or were cancelled, without a fallback."""
     has_segments: bool
     """Whether any exposure names segments."""
     events_since: Instant
@@ -99,6 +101,7 @@ class TrafficCounts:
             # exposure's route, so its later exposures may have been real calls.
             is_evaluation=is_evaluation & event.where(bool),
             is_incident=rows["is_incident"].to_numpy(),
+            is_unanswered=rows["is_incident"].to_numpy() & ~rows["fell_back"].to_numpy(),
             has_segments=bool(rows["has_segments"].to_numpy().any()),
             events_since=events_since,
             rows=rows,

@@ -6,7 +6,6 @@ from typing import Final
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.metrics.findings import MIN_FINDING_SCORE
 from contracts.times import MAX_TIME
 from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
@@ -29,7 +28,6 @@ _ENVIRONMENT: Final = Environment(
 _ENVIRONMENT.filters |= {"literal": literal, "quoted": quote_identifier, "texts": string_list}
 _ENVIRONMENT.globals |= {
     "EARLINESS": ALLOWED_EARLINESS,
-    "MIN_FINDING_SCORE": MIN_FINDING_SCORE,
     "MAX_TIME": MAX_TIME,
     "NEVER": NEVER,
     "CONTENT_SUFFIX": CONTENT_SUFFIX,

@@ -131,7 +131,13 @@ def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], step: Nex
     has_ended = is_enough or step in {"keep_control", "remove_route"}
     difference = shown_difference(primary)
     # For these verdicts, another sentence gives the cause, and "no difference is shown" would mislead.
-    has_own_explanation = primary.verdict == "unfit" or primary.cause in {"dominant", "attrition", "doubted_ids"}
+    has_own_explanation = primary.verdict == "unfit" or primary.cause in {
+        "dominant",
+        "attrition",
+        "doubted_ids",
+        "outage",
+        "early_events",
+    }
     if primary.verdict == "better":
         yield f"Better on {_names_with_changes(better)}."
     elif primary.verdict == "as_good" and difference == "worse":

@@ -43,9 +43,11 @@ def answer_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
 
     if is_worse or is_suspect:
         yield assessment.objection(
-            Cause.MORE_UNUSABLE if pair.control.summary else Cause.UNUSABLE,
+            Cause.UNUSABLE,
             share=candidate,
-            control_share=control,
+            against=f", against {amount(control, 'proportion')} in {assessment.names.control}"
+            if pair.control.summary
+            else "",
             faults=join_names(calls.faults, "or"),
             stops_rollout=is_worse,
         )

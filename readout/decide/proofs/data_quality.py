@@ -27,9 +27,10 @@ from readout.decide.optional_values import is_optional, response_rates
 from readout.decide.proofs.doubted_ids import describe_doubted_ids, id_objections
 from readout.decide.proofs.proof import Proof
 from readout.decide.rows import effect_row
+from readout.decide.silences import SilentSubgroup
 from readout.format import capitalize_first, join_names, moment, plain, shortlist
-from readout.observed import InfluentialUnit, MetricStats, metrics_by_role
-from readout.thresholds import MAX_LOST_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE, MAX_UNRELAYED_SHARE
+from readout.observed import InfluentialUnit, MetricStats, SourceStop, metrics_by_role
+from readout.thresholds import MAX_LOST_SHARE, MAX_MISSING_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE
 from signals.lost_values import WatchedField
 
 _MISSING_DATA_CAUSES: Final[dict[MissingKind, Cause]] = {
@@ -37,7 +38,8 @@ _MISSING_DATA_CAUSES: Final[dict[MissingKind, Cause]] = {
     "reports": Cause.LACKS_REPORTS,
     "values": Cause.LACKS_VALUES,
     "zeros": Cause.DOUBTED_ZEROS,
-    "outcomes": Cause.LACKS_OUTCOMES,
+    "rare_events": Cause.DOUBTED_ZEROS,
+    "outcomes": Cause.LACKS_VALUES,
     "fields": Cause.LACKS_FIELDS,
     "calls": Cause.LACKS_CALLS,
     "amounts": Cause.LACKS_AMOUNTS,
@@ -255,7 +257,7 @@ def _relay_objections(
     """Yield an objection if the relay has lost more than 1% of the exposures, or of a metric's records."""
     losses = assessment.observed.losses
     counts = []
-    if losses.unrelayed_exposures > MAX_UNRELAYED_SHARE * sum(assessment.observed.units.values()):
+    if losses.unrelayed_exposures > MAX_MISSING_SHARE * sum(assessment.observed.units.values()):
         counts.append(f"{losses.unrelayed_exposures:,} of the records for exposures")
     for metric in metrics:
         lost = assessment.count_relay_losses(metric)
@@ -281,13 +283,16 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
         refused.append(f"{losses.unassigned:,} without a variation")
     counts = join_names(refused)
     units = sum(observed.units[name] for name in assessment.names)
-    is_import = observed.imported is not None  # workers refuse records; an import skips rows
-    waive = _describe_waiving(assessment)
-    if assessment.has_unequal_refusals:
-        cause = Cause.UNEQUAL_SKIPS if is_import else Cause.UNEQUAL_REFUSALS
-        yield assessment.objection(cause, counts=counts, waive=waive, stops_rollout=True)
-    elif sum(assessment.refused) + losses.unassigned > MAX_LOST_SHARE * units:
-        yield assessment.objection(Cause.MANY_SKIPS if is_import else Cause.MANY_REFUSALS, counts=counts, waive=waive)
+    is_unequal = assessment.has_unequal_refusals
+    if is_unequal or sum(assessment.refused) + losses.unassigned > MAX_LOST_SHARE * units:
+        if observed.imported is None:  # workers refuse records; an import skips rows
+            cause = Cause.REFUSALS
+            finding = "The variations differ in rejected records" if is_unequal else "Many records were rejected"
+        else:
+            cause = Cause.SKIPS
+            finding = "The variations differ in rows that were skipped" if is_unequal else "Many rows were skipped"
+        waive = _describe_waiving(assessment)
+        yield assessment.objection(cause, finding=finding, counts=counts, waive=waive, stops_rollout=is_unequal)
 
     if losses.expired > MAX_LOST_SHARE:
         yield assessment.objection(Cause.GAP, share=losses.expired)
@@ -318,6 +323,13 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
     match verdict.cause:
         case "unusable_source":
             return assessment.objection(Cause.UNUSABLE_SOURCE, problem=coverage.problem)
+        case "early_events":
+            return assessment.objection(Cause.EARLY_EVENTS)
+        case "scale":
+            return assessment.objection(Cause.SCALE)
+        case "outage" if verdict.name == "open":
+            times = [f"{moment(since)} to {moment(until)}" for since, until in assessment.stats.outages]
+            return assessment.objection(Cause.RESTS_ON_OUTAGE, times=shortlist(times))
         case "lost_field":
             return assessment.objection(Cause.LOST_FIELD, since=coverage.gaps[-1][0], stops_rollout=True)
         case "no_values":
@@ -329,18 +341,28 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             return _only_answer_objection(assessment, metric, answer=int(verdict.cause == "only_yes"))
         case "shortfall" if verdict.missing_data:
             return _missing_data_objection(assessment, metric, verdict.missing_data)
-        case "stopped_source" if silent := verdict.silence:
-            place = f"in the {silent}" if isinstance(silent, str) else f"for {silent.attribute} {silent.value}"
-            return assessment.objection(Cause.SILENT_PART, place=place, stops_rollout=True)
-        case "stopped_source" if stop := coverage.stop:
-            control, candidate = assessment.names
-            name, other = (candidate, control) if stop.is_of_candidate else (control, candidate)
-            return assessment.objection(
-                Cause.STOPPED_SOURCE, variation=name, other=other, since=stop.since, stops_rollout=stop.is_of_candidate
-            )
+        case "stopped_source":
+            return _silence_objection(assessment, verdict.silence, coverage.stop)
         case "dominant" if verdict.dominant and verdict.name == "open" and assessment.observed.phase == "ab":
             return _influence_objection(assessment, metric, verdict.dominant)
     return None
+
+
+def _silence_objection(
+    assessment: CandidateAssessment, silent: SilentSubgroup | None, stop: SourceStop | None
+) -> ReleaseObjection:
+    """Say since when a variation has no events, or in which subgroup the candidate has none."""
+    place = ""
+    if stop:
+        place = f" since {moment(stop.since)} UTC"
+    elif silent:
+        place = f" in the {silent}" if isinstance(silent, str) else f" for {silent.attribute} {silent.value}"
+
+    is_of_candidate = stop is None or stop.is_of_candidate
+    other, name = assessment.names if is_of_candidate else reversed(assessment.names)
+    return assessment.objection(
+        Cause.LACKS_EVENTS, variation=name, other=other, place=place, stops_rollout=is_of_candidate
+    )
 
 
 def _only_answer_objection(
@@ -366,13 +388,15 @@ def _omission_objection(
 ) -> ReleaseObjection:
     control, candidate = assessment.names
     of_control, of_candidate = (share(use.absent_share) for use in omission.use)
-    cause, fix = {
-        "false": (Cause.OMITTED_FALSE, omitted_false_fix(omission.metric)),
-        "true": (Cause.OMITTED_TRUE, omission_fix(omission.metric, 1)),
-        "zero": (Cause.OMITTED_ZERO, omission_fix(omission.metric)),
+    seen, value, fix = {
+        "false": ("always true", "false", omitted_false_fix(omission.metric)),
+        "true": ("always false", "true", omission_fix(omission.metric, 1)),
+        "zero": ("never 0", "0", omission_fix(omission.metric)),
     }[omission.left_out]
     return assessment.objection(
-        cause,
+        Cause.OMITTED_VALUE,
+        seen=seen,
+        value=value,
         field=omission.field,
         place="" if omission.only_in is None else f" in {assessment.names[omission.only_in]}",
         absent=f"{of_control} of {control}'s events and {of_candidate} of {candidate}'s",
@@ -465,10 +489,13 @@ def _missing_data_objection(
     if cost_part is None and missing.kind == "fields":  # a gateway's own event may have a cost of 0 too
         cost_part = next((index for index, part in enumerate(metric.parts) if doubts_free_calls(part)), None)
     cause = _MISSING_DATA_CAUSES[missing.kind]
-    if missing.kind in {"values", "zeros"} and failed_share > missing_share / 2:
-        cause = Cause.LACKS_ANSWERS
+    why = "was the field renamed?"
+    if missing.kind == "outcomes":
+        why = f"are outcomes lost? In {other}, only failed calls lack a value, and those are not counted here."
+    elif missing.kind in {"values", "zeros"} and failed_share > missing_share / 2:
+        cause, why = Cause.LACKS_VALUES, f"{share(failed_share)} had a call that failed or was cancelled."
     elif missing.kind in {"values", "zeros"} and refused_share > missing_share / 2:
-        cause = Cause.LACKS_RECORDS
+        cause, why = Cause.LACKS_VALUES, "their records were rejected."
     elif missing.kind in {"values", "fields"} and cost_part is not None:
         cause = Cause.LACKS_PRICES
     return assessment.objection(
@@ -479,7 +506,8 @@ def _missing_data_objection(
         other_has=missing.shares.expected,
         lacks=missing_share,
         other_lacks=1 - missing.shares.expected,
-        failed=failed_share,
+        why=why,
+        place="",
         unit=metric.unit,
         free=free_fix(metric.parts[cost_part or 0]),
         assigned=assessment.contract.unit or "assigned unit",

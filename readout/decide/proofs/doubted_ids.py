@@ -24,7 +24,7 @@ _LENIENT: Final = ComparisonCriteria(CANARY_HARM_LEVEL)
 _CAUSES: Final = {
     "eventId": Cause.SHARED_EVENT_ID,
     "userRequestId": Cause.SHARED_REQUEST_ID,
-    "traceId": Cause.SHARED_TRACE,
+    "traceId": Cause.SHARED_REQUEST_ID,
     "version": Cause.SHARED_EVENT_ID,
     "moved": Cause.POSSIBLE_UPDATES,
 }

@@ -120,8 +120,9 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
 
     issues = [signal for signal in signals if signal.is_severe_issue]
     if unacknowledged := [issue for issue in issues if not issue.is_acknowledged]:
-        cause = Cause.SEVERE_ISSUE if len(unacknowledged) == 1 else Cause.SEVERE_ISSUES
-        yield assessment.objection(cause, count=len(unacknowledged), id=unacknowledged[0].id[:8], stops_rollout=True)
+        count = len(unacknowledged)
+        subject = "A severe issue blocks" if count == 1 else f"{count} severe issues block"
+        yield assessment.objection(Cause.SEVERE_ISSUES, issues=subject, id=unacknowledged[0].id[:8], stops_rollout=True)
     elif issues:
         yield assessment.objection(Cause.ACKNOWLEDGED_ISSUE, stops_rollout=True)
 

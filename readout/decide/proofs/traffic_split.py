@@ -9,7 +9,7 @@ from readout.decide.proofs.proof import Proof
 from readout.format import unit_name
 from readout.result import PeriodRow
 from readout.statistics import BALANCE_LEVEL, SPLIT_LEVEL, rates_differ, split_p_value
-from readout.thresholds import MAX_CANARY_EXCESS, MAX_MOVED_SHARE, MAX_UNDECLARED_TIME, MAX_UNDECLARED_WEIGHT
+from readout.thresholds import MAX_CANARY_EXCESS, MAX_LOST_SHARE, MAX_MOVED_SHARE, MAX_UNDECLARED_TIME
 
 
 def prove_traffic_split(assessment: CandidateAssessment) -> Proof:
@@ -37,7 +37,7 @@ def find_ratio_mismatch(periods: Sequence[PeriodRow]) -> PeriodRow | None:
 
     current = periods[-1]
     is_lasting = current.is_declared is False and current.until - current.from_ > MAX_UNDECLARED_TIME
-    is_heavy = sum(period.weight for period in undeclared) > MAX_UNDECLARED_WEIGHT
+    is_heavy = sum(period.weight for period in undeclared) > MAX_LOST_SHARE
     is_concurrent = any(period.weight for period in periods)
     if is_lasting or is_heavy or not is_concurrent:
         return max(undeclared, key=lambda period: period.weight)

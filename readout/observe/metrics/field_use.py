@@ -1,11 +1,13 @@
-"""Counts which values a metric's field has, and how often it is absent. That reveals a service which omits zeros."""
+"""Counts which values a metric's field has, and how often it is absent. That reveals omitted zeros, and scales."""
 
 import numpy as np
 
 from contracts.flags import Metric, RatioMetric
+from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.intervals import ControlAndCandidate
-from contracts.metrics.traits import counts_absent_field_as_zero, is_expense, may_ignore_zeros
+from contracts.metrics.traits import counts_absent_field_as_zero, is_expense, may_ignore_zeros, reads_yes_or_no
 from readout.observed import FieldUse
+from readout.thresholds import COMPLETE_SHARE
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
@@ -22,6 +24,27 @@ def read_field_use(
         for part in metric.parts
         if may_ignore_zeros(part)
     }
+
+
+def reads_scale(cohort: Cohort, metric: Metric | RatioMetric) -> bool:
+    """Return whether a yes-or-no metric gets grades from 1 upwards, such as stars. Even the lowest counts as a yes.
+
+    Counts also have such values. But they often are 0, and the metric asks for `any` or `all` of them, or for few.
+    """
+    for part in filter(reads_yes_or_no, metric.parts):
+        units, with_one, above_one, with_no = cohort.summarise_both(_count_grades, part)
+        few_units = (1 - COMPLETE_SHARE) * units
+        may_be_count = aggregate_traits(part.aggregate).is_boolean or part.goal == "decrease"
+        if with_one and above_one > few_units and not (may_be_count and with_no > few_units):
+            return True
+    return False
+
+
+def _count_grades(group: UnitGroup, metric: Metric) -> list[int]:
+    """Count the units with any reading, a reading of 1, above 1, and of at most 0."""
+    forms = group.metric_column(metric.name, "_forms")
+    masks = (forms, ReadingForm.ONE, ReadingForm.ABOVE_ONE, ReadingForm.ZERO | ReadingForm.NEGATIVE)
+    return [int(np.count_nonzero(forms & mask)) for mask in masks]
 
 
 def _sum_field_use(group: UnitGroup, metric: Metric, read_values: ReadValues, call_event: str) -> FieldUse:

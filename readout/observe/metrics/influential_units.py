@@ -79,7 +79,7 @@ class InfluenceFinder:
         """Return the customers and units that have a large share of the units, or of the metric's sums."""
         contributors = [*self._large_customers]
         for whole, amounts in _amounts_of(metric, sampler.values):
-            shares = find_large_shares(self.cohort, amounts, [_UNIT_COLUMN, *self._id_columns])
+            shares = find_large_shares(self.cohort, amounts, [_UNIT_COLUMN, *self.id_columns])
             contributors += [*self._heavy_units(whole, shares), *self._customers(whole, shares)]
 
         groups = self._influential_groups(sampler) if metric.role == "primary" else ()
@@ -110,14 +110,14 @@ class InfluenceFinder:
     @cached_property
     def _large_customers(self) -> list[_Contributor]:
         """The customers with a large share of a variation's units."""
-        return [*self._customers("units", self._unit_shares)] if self._id_columns else []
+        return [*self._customers("units", self._unit_shares)] if self.id_columns else []
 
     @cached_property
     def _unit_shares(self) -> LargeShares:
-        return find_large_shares(self.cohort, _one_per_unit, self._id_columns)
+        return find_large_shares(self.cohort, _one_per_unit, self.id_columns)
 
     @cached_property
-    def _id_columns(self) -> list[IdColumn]:
+    def id_columns(self) -> list[IdColumn]:
         """The attributes that are named like an ID, or have too many values for segments."""
         query = self.cohort.query
         values = self.cohort.units.control.entries.summarise(_sample_attribute_values) if query.attributes else {}
@@ -128,10 +128,10 @@ class InfluenceFinder:
 
     def _customers(self, whole: _Whole, shares: LargeShares) -> Iterator[_Contributor]:
         """Yield the largest influential values of each ID attribute."""
-        for column in self._id_columns:
+        for column in self.id_columns:
             for key in shares.influential_keys(column)[:_MAX_VALUES_PER_ATTRIBUTE]:
                 # An integer is the hash of an ID. None stands for the units that lack the attribute.
-                name = self._look_up_id(column.attribute, key) if isinstance(key, int) else key
+                name = self.look_up_id(column.attribute, key) if isinstance(key, int) else key
                 if name is not None:
                     share = shares.combined_share(column, [key])
                     yield _Contributor(column.attribute, name, share, whole, column, [key])
@@ -141,11 +141,11 @@ class InfluenceFinder:
         if keys := shares.influential_keys(_UNIT_COLUMN):
             attribute = self.cohort.query.unit
             heaviest_hash = int(keys[0] or 0)  # all keys of this column are hashes
-            name = self._look_up_id(attribute, heaviest_hash) or ""
+            name = self.look_up_id(attribute, heaviest_hash) or ""
             share = shares.combined_share(_UNIT_COLUMN, keys)
             yield _Contributor(attribute, name, share, whole, _UNIT_COLUMN, keys)
 
-    def _look_up_id(self, attribute: str | None, hashed: int) -> str | None:
+    def look_up_id(self, attribute: str | None, hashed: int) -> str | None:
         """Look up the ID that has this hash; None for 0, which stands for no ID. Entries store only hashes."""
         if not hashed:
             return None

@@ -1,21 +1,24 @@
 """Checks the assignment of a cohort: its split in each period, and the balance of its attributes at entry."""
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
 from contracts.durations import MINUTE, SECOND
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_datetime
+from readout.observe.metrics.influential_units import InfluenceFinder
+from readout.observe.metrics.large_shares import IdColumn, IdKey
 from readout.observe.metrics.samples import MetricSampler
-from readout.observe.metrics.segments import count_values, has_value
+from readout.observe.metrics.segments import count_values
 from readout.observed import CovariateImbalance
 from readout.result import PeriodRow
-from readout.statistics import SPLIT_LEVEL, split_p_value
+from readout.statistics import BALANCE_LEVEL, SPLIT_LEVEL, split_p_value
+from readout.thresholds import DOMINANT_SHARE
 from sinks.formats.arrays import Integers
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.periods import Period, find_periods
@@ -34,6 +37,9 @@ _MIN_VARIANCE: Final = 1.0
 
 With less variance, the normal approximation is unreliable.
 """
+
+_SAMPLED_UNITS: Final = 100_000
+"""The IDs of about this many units are counted, since each unit may have its own."""
 
 
 CountSeconds = Callable[[TimeSpan], Sequence[TimeCounts]]
@@ -80,22 +86,31 @@ def period_rows_of_times(
     return [*period_rows(find_periods(control, candidate), names, count_seconds, allocations)]
 
 
-def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> CovariateImbalance | None:
-    """Test for covariate imbalance: whether any attribute differs between the variations; None if none is testable."""
+def find_imbalance(cohort: Cohort, attributes: Sequence[str], ids: InfluenceFinder) -> CovariateImbalance | None:
+    """Test for covariate imbalance: whether any attribute differs between the variations; None if none is testable.
+
+    An A/B test also has its ID attributes tested, since the flag service may assign whole accounts.
+    """
     if not cohort.is_concurrent:
         return None
-    factors = {attribute: _log_bayes_factors(cohort, attribute) for attribute in attributes}
-    evidence = {attribute: sum(by_value.values()) for attribute, by_value in factors.items() if len(by_value) > 1}
+    listed = [IdColumn("text", name) for name in attributes]
+    factors = {column: _log_bayes_factors(cohort, column) for column in listed}
+    if ids.population.phase == "ab":
+        factors = dict(_test_ids(cohort, [column for column in ids.id_columns if column not in listed])) | factors
+    evidence = {column: sum(by_value.values()) for column, by_value in factors.items() if len(by_value) > 1}
     if not evidence:
         return None
 
     # Report the most imbalanced value of the most imbalanced attribute. Rounding makes ties reproducible.
-    attribute = max(evidence, key=lambda name: round(evidence[name], 6))
-    value = max(factors[attribute], key=lambda name: (round(factors[attribute][name], 6), str(name)))
-    shares = MetricSampler(cohort, partial(_is_member, attribute=attribute, value=value)).pair()
-    attribute_p_value = math.exp(-max(evidence[attribute], 0))  # the inverse of the Bayes factor
+    column = max(evidence, key=lambda column: round(evidence[column], 6))
+    key = max(factors[column], key=lambda key: (round(factors[column][key], 6), str(key)))
+    shares = MetricSampler(cohort, partial(_is_member, column=column, key=key)).pair()
+    attribute_p_value = math.exp(-max(evidence[column], 0))  # the inverse of the Bayes factor
     p_value = min(len(evidence) * attribute_p_value, 1)  # Bonferroni correction
-    return CovariateImbalance(attribute, value, shares, p_value)
+    value = key
+    if isinstance(value, int):  # looking up an ID takes a pass over the lake
+        value = ids.look_up_id(column.attribute, value) if p_value < BALANCE_LEVEL else ""
+    return CovariateImbalance(column.attribute, value, shares, p_value)
 
 
 def count_entry_seconds(group: UnitGroup, span: TimeSpan) -> TimeCounts:
@@ -148,7 +163,22 @@ def _declared_splits(
         yield [share / sum(shares) for share in shares]
 
 
-def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float]:
+def _test_ids(cohort: Cohort, columns: Sequence[IdColumn]) -> Iterator[tuple[IdColumn, dict[IdKey, float]]]:
+    """Yield the log Bayes factors of the IDs that many groups of units share, unless a metric has them as its unit.
+
+    A few IDs may name the variations' prompts or deployments. If they are accounts, each is a dominant customer.
+    """
+    metric_units = {metric.unit for metric in cohort.history.contract.all_metrics}
+    for column in columns:
+        if column.attribute not in metric_units:
+            factors = _log_bayes_factors(cohort, column)
+            for no_id in (None, 0):
+                factors.pop(no_id, None)
+            if len(factors) * DOMINANT_SHARE >= 1:
+                yield column, factors
+
+
+def _log_bayes_factors(cohort: Cohort, column: IdColumn) -> dict[IdKey, float]:
     """Return a log Bayes factor for each value of an attribute.
 
     It measures the evidence that the units with this value are split differently from all units of the same periods.
@@ -157,29 +187,36 @@ def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float
     add up.
     """
     periods = [period for period in cohort.periods if period.weight]
-    counts = cohort.summarise(_count_values_by_period, attribute, periods)
+    one_in = sum(map(len, cohort.units)) // _SAMPLED_UNITS + 1
+    counts = cohort.summarise(_count_values_by_period, column, periods, one_in)
 
-    excess = defaultdict[str | None, float](float)  # the candidate's units beyond its share of the period
-    variance = defaultdict[str | None, float](float)
+    excess = defaultdict[IdKey, float](float)  # the candidate's units beyond its share of the period
+    variance = defaultdict[IdKey, float](float)
     for period, in_control, in_candidate in zip(periods, *counts, strict=True):
         share = period.candidate / (period.control + period.candidate)
         for value, units in merge(in_control, in_candidate).items():
             excess[value] += in_candidate.get(value, 0) - share * units
             variance[value] += share * (1 - share) * units
 
-    def log_bayes_factor(value: str | None) -> float:
+    def log_bayes_factor(value: IdKey) -> float:
         precision = 1 + _PRIOR_VARIANCE * variance[value]
         return (_PRIOR_VARIANCE * excess[value] ** 2 / precision - math.log(precision)) / 2
 
     return {value: log_bayes_factor(value) for value in variance if variance[value] >= _MIN_VARIANCE}
 
 
-def _count_values_by_period(group: UnitGroup, attribute: str, periods: Sequence[Period]) -> list[dict[str | None, int]]:
-    spans = [TimeSpan(period.since, period.until) for period in periods]
-    return [count_values(group, attribute, group.rows_in(span)) for span in spans]
+def _count_values_by_period(
+    group: UnitGroup, column: IdColumn, periods: Sequence[Period], one_in: int
+) -> list[dict[Any, int]]:
+    """Count the units with each value. Of the IDs that are stored as hashes, only one in `one_in` is counted."""
+    period_rows = [group.rows_in(TimeSpan(period.since, period.until)) for period in periods]
+    if column.kind == "text":
+        return [count_values(group, column.attribute, rows) for rows in period_rows]
+    period_hashes = [group.id_hashes(column.attribute)[rows] for rows in period_rows]
+    return [dict(Counter(hashes[hashes % one_in == 0].tolist())) for hashes in period_hashes]
 
 
-def _is_member(group: UnitGroup, attribute: str, value: str | None) -> GroupValues:
+def _is_member(group: UnitGroup, column: IdColumn, key: IdKey) -> GroupValues:
     """Return 1 for each unit with this value of an attribute, and 0 for all others."""
-    is_member = has_value(group, attribute, value)
+    is_member = column.has_any(group, [key])
     return GroupValues(np.ones(len(group), bool), is_member, is_member.astype(float))

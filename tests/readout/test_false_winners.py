@@ -1,0 +1,138 @@
+"""Inputs that make a candidate look better than it is get no expansion. Their healthy twins do."""
+
+import pytest
+
+from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row, said
+from tests.support.readout.scenarios import better
+
+pytestmark = pytest.mark.slow
+
+HOUR = 60 * MINUTE
+
+
+def with_guardrail(root, definition):
+    return Play(root, metrics={"solved": SOLVED, "extra": definition}, guardrailMetrics=["extra"])
+
+
+def serve_winner(play, count=2_000):
+    """Yield each user's number within its variation, time, ID and variation."""
+    seen = {"control": 0, "candidate": 0}
+    for day, unit, variation, rate in better(play, count=count):
+        play.call(day, unit, variation, rate)
+        seen[variation] += 1
+        yield seen[variation], day, unit, variation
+
+
+@pytest.mark.nightly(except_for=["outage"])
+@pytest.mark.parametrize(
+    ("gain", "days", "failing_share", "proposal"),
+    [(-0.03, (1, 2), 0.9, "continue"), (0.2, (1, 2), 0.9, "expand"), (0, (0, 4), 0.25, "expand")],
+    ids=["outage", "better anyway", "always failing"],
+)
+def test_a_win_must_hold_without_an_outage_of_control(tmp_path, gain, days, failing_share, proposal):
+    play = Play(tmp_path, metrics={"solved": SOLVED}, guardrailMetrics=[])
+    for day, unit, variation in play.units(0, 4, 3_000):
+        fails = variation == "control" and days[0] <= day < days[1] and play.rng.random() < failing_share
+        rate = 0.7 + gain * (variation == "candidate")
+        play.call(day, unit, variation, 0 if fails else rate, ran={"failed": fails})
+    result = play.read()
+    assert result.proposal == proposal, said(result)
+    assert (f"had an outage: {at(1).day} " in said(result)) == (proposal == "continue")
+
+
+@pytest.mark.nightly(except_for=["account_id-60-True"])
+@pytest.mark.parametrize(
+    ("attribute", "values", "follows_variation"),
+    [("account_id", 60, True), ("account_id", 300, True), ("account_id", 60, False), ("prompt_id", 4, True)],
+)
+def test_accounts_that_are_assigned_whole_pause_a_test(tmp_path, attribute, values, follows_variation):
+    play = Play(tmp_path)
+    for day, unit, variation, rate in better(play, count=3_000):
+        number = int(play.rng.integers(values))
+        number = number // 2 * 2 + (variation == "candidate") if follows_variation else number
+        play.call(day, unit, variation, rate, ran={"attributes": {attribute: f"id {number}"}})
+    result = play.read()
+    is_by_account = follows_variation and attribute == "account_id"
+    assert result.proposal == ("pause" if is_by_account else "expand"), said(result)
+    assert ("units have account_id id " in said(result)) == is_by_account
+
+
+@pytest.mark.nightly(except_for=["local times"])
+@pytest.mark.parametrize(
+    ("early", "later", "options", "is_held"),
+    [
+        ((3, 15), 0, {}, True),
+        ((3, 15), 5, {}, True),
+        ((5, 5), 0, {}, True),
+        ((30, 30), 10, {}, False),
+        ((3, 15), 5, {"after": "1s"}, False),
+    ],
+    ids=["local times", "some are early", "all are early", "really before the test", "declared"],
+)
+def test_events_before_the_first_exposure_hold_a_verdict_if_they_may_hide_harm(
+    tmp_path, early, later, options, is_held
+):
+    definition = metric(None, "proportion", "happened", "decrease", event="escalated", margin=0.05, **options)
+    play = with_guardrail(tmp_path, definition)
+    for number, day, unit, variation in serve_winner(play):
+        if number % 100 < early[variation == "candidate"]:
+            play.send("outcomes", day - 8 * HOUR, unit, None, event="escalated")
+        if number % 100 >= 100 - later:
+            play.send("outcomes", day + MINUTE, unit, None, event="escalated")
+    result = play.read()
+    assert result.proposal == ("continue" if is_held else "expand"), said(result)
+    assert ("are their times wrong?" in said(result)) == is_held
+
+
+@pytest.mark.nightly(except_for=["stars"])
+@pytest.mark.parametrize(
+    ("aggregate", "goal", "values", "is_scale"),
+    [
+        ("last", "increase", (1, 2, 4, 5), True),
+        ("any", "increase", (1, 2, 4, 5), True),
+        ("last", "increase", (False, True, 4, 5), True),
+        ("last", "increase", (-1, 1, 1, 1), False),
+        ("last", "increase", (0, 0.5, 1, 1), False),
+        ("all", "increase", (0, 1, 2, 3), False),
+        ("last", "decrease", (0, 0, 1, 3), False),
+    ],
+    ids=["stars", "any star", "thumbs and stars", "thumb down", "half", "citations", "errors"],
+)
+def test_a_yes_or_no_metric_on_a_scale_gets_no_good_verdict(tmp_path, aggregate, goal, values, is_scale):
+    play = with_guardrail(tmp_path, metric("up", "proportion", aggregate, goal, event="feedback", margin=0.1))
+    for number, day, unit, variation in serve_winner(play):
+        play.send("outcomes", day + MINUTE, unit, variation, event="feedback", up=values[number % 4])
+    result = play.read()
+    assert (result.proposal, row(result, "extra").cause) == (
+        ("continue", "scale") if is_scale else ("expand", "interval")
+    )
+
+
+@pytest.mark.nightly(except_for=["presumed"])
+@pytest.mark.parametrize(
+    ("options", "amount", "verdict"),
+    [({}, 20, "as_good"), ({"missing": 0}, 20, "better"), ({}, 30, "unfit"), ({}, 5, "better")],
+    ids=["presumed", "declared", "larger amounts", "smaller amounts"],
+)
+def test_presumed_zeros_never_make_a_candidate_better(tmp_path, options, amount, verdict):
+    play = with_guardrail(
+        tmp_path, metric("amount", "mean", "sum", "decrease", event="refund", margin="30%", **options)
+    )
+    for number, day, unit, variation in serve_winner(play):
+        if number % 10 < (3 if variation == "candidate" else 6):
+            refund = amount if variation == "candidate" else 20
+            play.send("outcomes", day + MINUTE, unit, variation, event="refund", amount=refund + number % 3)
+    result = play.read()
+    assert row(result, "extra").verdict == verdict
+    assert result.proposal == ("continue" if verdict == "unfit" else "expand")
+
+
+def test_the_median_of_a_rare_sum_has_no_zeros(tmp_path):
+    play = with_guardrail(tmp_path, metric("amount", "quantile", "sum", "decrease", event="refund", quantile=0.5))
+    for number, day, unit, variation in serve_winner(play, count=1_000):
+        if number % 10 < 3:
+            play.send(
+                "outcomes", day + MINUTE, unit, variation, event="refund", amount=20 + 20 * (variation == "candidate")
+            )
+    extra = row(play.read(), "extra")
+    assert (extra.control_value, extra.value, extra.verdict) == (20, 40, "worse")
