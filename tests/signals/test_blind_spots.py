@@ -7,12 +7,13 @@ from readout.show.live_words import describe_protection
 from signals.backtest import backtest, read_history, with_usual_past
 from signals.evaluation import windows
 from signals.rules.kinds import detectors_of
-from tests.signals.test_lookups import HOUR, fired
 from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric
+from tests.support.signals.evaluating import fired
 
 pytestmark = pytest.mark.slow
 
 SECOND = MINUTE / 60
+HOUR = 60 * MINUTE
 GROSS_HARM = {"unusable": True, "latencyFactor": 3, "costFactor": 3}
 
 

@@ -2,34 +2,19 @@
 
 import pytest
 
-from contracts.records import TopicOffsets
 from contracts.times import to_microseconds
 from readout.observe.lake import observe
 from signals.backtest import backtest_rule, read_history
 from signals.evaluation import unit_lookups, windows
-from signals.evaluation.comparisons import ComparisonEvaluator
-from signals.evaluation.windows import WindowEvaluator
 from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of
-from signals.store import SignalStore
 from tests.support.readout.releases import MINUTE, SOLVED, Play, at, said
+from tests.support.signals.evaluating import fired
 
 pytestmark = pytest.mark.slow
 
 HOUR = 60 * MINUTE
 FINDING = {"event": "review", "guardrail": "unsafe_answer", "value": True, "severity": "severe", "confirmed": True}
-
-
-def fired(play, day, *, close=False):
-    """Return the signals of a worker that evaluates the rules at a time."""
-    play.work(close=close)
-    now = to_microseconds(at(day))
-    offsets = {topic: TopicOffsets(topic, 1, {0: 0}, {0: len(log)}) for topic, log in play.lab.logs.items()}
-    signals = SignalStore(play.storage)
-    evaluator = WindowEvaluator(play.storage, signals, topics=lambda: offsets, clock=lambda: now, out_of_orderness=0)
-    found = [*evaluator.evaluate([play.contract()])]
-    assert not any(evaluator.problems.values())
-    return [*found, *ComparisonEvaluator(play.storage, signals).evaluate([play.contract()], evaluator.read_through)]
 
 
 @pytest.mark.parametrize("max_events", [250_000, 20], ids=["all units in memory", "a sample"])
