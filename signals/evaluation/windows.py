@@ -37,10 +37,10 @@ from signals.rules.metric_threshold import MAX_OUTCOME_DELAY, MetricThresholdDet
 from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.signal import Signal, SignalScope
 from signals.statistics.windows import SLOW_STEP, STEP
+from signals.statistics.young_failures import answer_time
 from signals.store import SignalStore
 from signals.unit_values.findings import FindingArrays
 from signals.unit_values.observations import EventArrays, Observations
-from signals.unit_values.young_failures import answer_time
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.rewinding import is_future

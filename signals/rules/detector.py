@@ -24,10 +24,10 @@ from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Sign
 from signals.statistics.closures import Closures
 from signals.statistics.usual import RouteHistory
 from signals.statistics.windows import STEP
+from signals.statistics.young_failures import without_young_failures
 from signals.unit_values.observations import EventArrays, Observations
 from signals.unit_values.observing import BASIC_COLUMNS
 from signals.unit_values.requests import REQUEST_COLUMNS, observe_calls, requests_sql, requests_under_way
-from signals.unit_values.young_failures import without_young_failures
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
 from sinks.sql_text import literal
 from unit_metrics.kernel.arrays import NEVER, Floats
