@@ -1,5 +1,6 @@
 """The command `evidence init`."""
 
+import os
 import shlex
 from datetime import UTC, datetime
 from pathlib import Path
@@ -73,8 +74,13 @@ def init(  # noqa: PLR0913 - the options of the command
     if self_hosted:
         print_result(f"{self_hosted[0]} probably has no list price, so the guardrail is tokens instead of cost.")
     print_result(f"Wrote {contract.file}. Publish its events from your service:\n")
-    print_result(starter.snippet(language))
-    print_result("Then watch them arrive: evidence dev")
+    if servers := os.environ.get("EVIDENCE_BOOTSTRAP_SERVERS"):
+        print_result(starter.snippet(language, servers))
+        print_result("Give your workers the flag file, and check the events: evidence doctor")
+    else:
+        print_result(starter.snippet(language))
+        print_result("Then watch them arrive: evidence dev")
+        if plan:
+            print_result("In another terminal, run the export command that evidence dev prints.")
     if plan:
-        print_result("In another terminal, run the export command that evidence dev prints.")
         print_result(f"Then start the canary: evidence release advance {shlex.quote(flag)}")

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
 from string import Template
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 from urllib.parse import quote
 
 from ruamel.yaml import YAML
@@ -44,35 +44,73 @@ _COMMENTS: Final = {
 _SNIPPETS: Final[dict[Language, str]] = {
     "python": """\
 from evidence_client import Assignment, Evidence, KafkaPublisher$imports
-from openai import OpenAI
+$sdk_imports
 
-evidence = Evidence(KafkaPublisher({"bootstrap.servers": $broker}))
-openai = OpenAI(timeout=30, max_retries=0)  # each retry would wait another 30 s
+evidence = Evidence(KafkaPublisher({"bootstrap.servers": $servers}))
+$sdk_clients
 $table = {$control_name: $control, $candidate_name: $candidate}
 
 # For each request. Your feature flag gives the variation: $control_name or $candidate_name.
 with evidence.run(Assignment($flag, unit_id, variation, assignment_unit=$unit$promised)) as run:
-    run.answered(openai.chat.completions.create($arguments))
+    run.answered($call)
 run.outcome("task_done", {"solved": True})
 """,
     "typescript": """\
 import { Evidence, kafkaPublisher } from "evidence-client";
 import kafkajs from "kafkajs";
-import OpenAI from "openai";
+$sdk_imports
 
-const kafka = new kafkajs.Kafka({ brokers: [$broker] });
-const producer = kafka.producer({ createPartitioner: kafkajs.Partitioners.DefaultPartitioner });
+const kafka = new kafkajs.Kafka({ brokers: $brokers });
+const producer = () => kafka.producer({ createPartitioner: kafkajs.Partitioners.DefaultPartitioner });
 const evidence = new Evidence(kafkaPublisher(producer));
-const openai = new OpenAI({ timeout: 30_000, maxRetries: 0 }); // each retry would wait another 30 s
+$sdk_clients
 const $table = { $control_name: $control, $candidate_name: $candidate };
 
 // For each request. Your feature flag gives the variation: $control_name or $candidate_name.
 const assignment = { flagKey: $flag, unitId, variation, assignmentUnit: $unit$promised };
 await evidence.run(assignment, (run) =>
-  run.answered(openai.chat.completions.create({ $arguments })),
+  run.answered($call),
 );
 evidence.outcome(assignment, "task_done", { solved: true });
 """,
+}
+
+
+class _SdkCode(NamedTuple):
+    """How a language imports a model's SDK, creates its client, and calls it."""
+
+    import_line: str
+    client: str
+    call: str
+
+
+_OPENAI: Final[Mapping[Language, _SdkCode]] = {
+    "python": _SdkCode(
+        "from openai import OpenAI",
+        "openai = OpenAI(timeout=30, max_retries=0)  # each retry would wait another 30 s",
+        "openai.chat.completions.create($arguments)",
+    ),
+    "typescript": _SdkCode(
+        'import OpenAI from "openai";',
+        "const openai = new OpenAI({ timeout: 30_000, maxRetries: 0 }); // each retry would wait another 30 s",
+        "openai.chat.completions.create({ $arguments })",
+    ),
+}
+_ANTHROPIC: Final[Mapping[Language, _SdkCode]] = {
+    "python": _SdkCode(
+        "from anthropic import Anthropic",
+        "anthropic = Anthropic(timeout=30, max_retries=0)  # each retry would wait another 30 s",
+        "anthropic.messages.create($arguments, max_tokens=1024)",
+    ),
+    "typescript": _SdkCode(
+        'import Anthropic from "@anthropic-ai/sdk";',
+        "const anthropic = new Anthropic({ timeout: 30_000, maxRetries: 0 }); // each retry would wait another 30 s",
+        "anthropic.messages.create({ $arguments, max_tokens: 1024 })",
+    ),
+}
+_CALL_BY_VARIATION: Final[Mapping[Language, str]] = {
+    "python": "\n        {}\n        if variation == $control_name\n        else {}\n    ",
+    "typescript": "\n    variation === $control_name\n      ? {}\n      : {},\n  ",
 }
 
 _SNIPPET_PARTS: Final[Mapping[tuple[Language, ComparedPart], Mapping[str, str]]] = {
@@ -117,14 +155,23 @@ class StarterFlag:
         save_flag_file(contract, overwrite=False)
         return contract
 
-    def snippet(self, language: Language) -> str:
-        """Return the code that publishes the flag's events to `evidence dev`."""
+    def snippet(self, language: Language, servers: str = f"127.0.0.1:{BROKER_PORT}") -> str:
+        """Return the code that publishes the flag's events; by default, to `evidence dev`."""
         texts = {"flag": self.key, "control": self.control, "candidate": self.candidate, "unit": self.unit}
         texts["control_name"], texts["candidate_name"] = self.names
-        texts["broker"] = f"127.0.0.1:{BROKER_PORT}"
-        literals = {name: json.dumps(text, ensure_ascii=False) for name, text in texts.items()}
+        values = texts | {"servers": servers, "brokers": [*map(str.strip, servers.split(","))]}
+        literals = {name: json.dumps(value, ensure_ascii=False) for name, value in values.items()}
         code = {"table": self.compares, "imports": "", "promised": "", **_SNIPPET_PARTS[language, self.compares]}
-        return Template(_SNIPPETS[language]).substitute(literals | code)
+        template = Template(_SNIPPETS[language]).safe_substitute(self._sdk_code(language))
+        return Template(template).substitute(literals | code)
+
+    def _sdk_code(self, language: Language) -> dict[str, str]:
+        """Return the parts of a snippet that call the models. Most providers and gateways accept OpenAI's SDK."""
+        models = (self.control, self.candidate) if self.compares == "models" else ("",)
+        sdks = dict.fromkeys((_ANTHROPIC if model.startswith("claude-") else _OPENAI)[language] for model in models)
+        imports, clients, calls = zip(*sdks, strict=True)
+        call = calls[0] if len(calls) == 1 else _CALL_BY_VARIATION[language].format(*calls)
+        return {"sdk_imports": "\n".join(imports), "sdk_clients": "\n".join(clients), "call": call}
 
     def _text(self, now: datetime) -> str:
         """Return the YAML of the flag file, with default metrics and rollback rules, and comments that explain them."""

@@ -62,6 +62,24 @@ def test_model_names_are_escaped_in_generated_files_and_code(tmp_path, model):
     assert json.dumps(model) in starter.snippet("python")
 
 
+@pytest.mark.parametrize("control", ["gpt-4o", "claude-haiku-4-5"])
+def test_the_printed_code_sends_each_model_to_its_own_sdk(monkeypatch, control):
+    calls = []
+
+    def sdk(name):
+        creator = SimpleNamespace(create=lambda model, **_: calls.append((model, name)))
+        client = SimpleNamespace(messages=creator, chat=SimpleNamespace(completions=creator))
+        return SimpleNamespace(**{name: lambda **_: client})
+
+    monkeypatch.setattr("evidence_client.KafkaPublisher", lambda _: MemoryPublisher())
+    for name in ("OpenAI", "Anthropic"):
+        monkeypatch.setitem(sys.modules, name.lower(), sdk(name))
+    for variation in ("control", "candidate"):
+        names = {"unit_id": "u", "variation": variation, "messages": []}
+        exec(StarterFlag("answer", control, "claude-sonnet-5").snippet("python"), names)  # noqa: S102
+    assert calls == [(control, "OpenAI" if control == "gpt-4o" else "Anthropic"), ("claude-sonnet-5", "Anthropic")]
+
+
 def test_the_printed_code_gives_every_metric_a_value(contract, monkeypatch):
     published = MemoryPublisher()
     monkeypatch.setattr("evidence_client.KafkaPublisher", lambda _: published)
@@ -154,3 +172,10 @@ def test_init_guards_tokens_if_a_model_has_no_price(tmp_path, options, guardrail
     written = load_contract((tmp_path / "answer.yaml").read_text(), "answer.yaml", is_new=True)
     assert written.metric(guardrail).role == "guardrail"
     assert {metric.field for metric in written.plain_metrics} == {"solved", "latencyMs", field}
+
+
+def test_init_prints_the_brokers_of_the_environment(tmp_path):
+    options = "init", "answer", "--control", "a", "--candidate", "b", "--language", "python", "--flags", str(tmp_path)
+    printed = run({"EVIDENCE_BOOTSTRAP_SERVERS": "kafka.invalid:9093"}, *options).stdout
+    assert '{"bootstrap.servers": "kafka.invalid:9093"}' in printed
+    assert "evidence dev" not in printed
