@@ -61,17 +61,17 @@ def test_the_plan_matches_the_manual(demo: tuple[Terminal, str]) -> None:
 
 def test_queries_print_what_the_pages_show(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    for page in ("querying", "forgetting", "exporting"):
+    for page in ("tables", "forgetting", "exporting"):
         rehearse(terminal, exchanges("", docs(page)))
 
 
 def test_pandas_and_polars_give_the_figures_of_the_readout(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     (terminal.directory / "analytics" / "unit_metrics" / ".DS_Store").write_bytes(b"\0\0\0\1Bud1")
-    page = docs("other-tools")
+    page = docs("analysing")
     [shown] = blocks("pandas and Polars", "text", page)
     assert means(shown.text) == means(
-        re.sub(r" \d+ ", " ", blocks("", "console", docs("querying"))[0].text.partition("──")[2])
+        re.sub(r" \d+ ", " ", blocks("", "console", docs("tables"))[0].text.partition("──")[2])
     )
     for script in blocks("pandas and Polars", "python", page):
         (terminal.directory / "analyse.py").write_text(script.text)
@@ -95,7 +95,7 @@ def test_the_demos_own_query_shows_an_exposure_joined_with_its_outcome(demo: tup
 
 def test_the_recipes_for_maps_agree(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    recipes = dict(re.findall(r"^\| (\w+).*? \| `(.*plan.*)` \|", docs("other-tools"), re.MULTILINE))
+    recipes = dict(re.findall(r"^\| (\w+).*? \| `(.*plan.*)` \|", docs("analysing"), re.MULTILINE))
     for table, without_plan in (("units", set()), ("events_once", {None})):
         folder = terminal.directory / "analytics" / table
         rows = duckdb.connect().read_parquet(f"{folder}/**/*.parquet").select(recipes["DuckDB"]).fetchall()
@@ -108,7 +108,7 @@ def test_the_recipes_for_maps_agree(demo: tuple[Terminal, str]) -> None:
 
 def test_polars_reads_the_days_of_a_daily_table(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    [reader] = re.findall(r"`(pl\.read_parquet.+?)`", docs("other-tools"))
+    [reader] = re.findall(r"`(pl\.read_parquet.+?)`", docs("analysing"))
     with chdir(terminal.directory):
         requests = eval(reader, {"pl": pl})  # noqa: S307 - our own page
     assert (requests["dt"] == requests["requested_at"].dt.date()).all()
@@ -126,7 +126,7 @@ def test_the_upgrade_queries_and_the_python_api_work(demo: tuple[Terminal, str])
     calls = 12_373 + 112  # the attempts, which version 0.14.0 exported, and the call outcomes without one
     assert rows == {"metrics": "5", "segments": "40", "units": "6405", "calls": str(calls)}
 
-    [script] = blocks("The Python API", "python", docs("querying"))
+    [script] = blocks("The Python API", "python", docs("tables"))
     (terminal.directory / "analyse.py").write_text(script.text)
     assert terminal.type("python analyse.py").strip() == "Pause the rollout of candidate"
 
@@ -146,7 +146,7 @@ def test_a_lake_copied_into_a_bucket_can_be_read_there(demo: tuple[Terminal, str
         if file.is_file():
             store.put(file.relative_to(lake).as_posix(), file)
     assert "verdict: nothing wrong" in terminal.type(f"EVIDENCE_LAKE={bucket_lake} evidence verify --lake-only")
-    readers = re.findall(r"\| `(\w+\.read_parquet.+)` \|", docs("results"))
+    readers = re.findall(r"\| `(\w+\.read_parquet.+)` \|", docs("tables"))
     script = [
         "import duckdb, pandas as pd, polars as pl",
         "from sinks.storage.bucket_files import BucketFiles",
@@ -174,7 +174,7 @@ def test_the_notebook_runs(demo: tuple[Terminal, str], monkeypatch: pytest.Monke
 
 def test_a_ratio_metric_in_growthbook_is_the_figure_of_the_readout(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    page = docs("other-tools")
+    page = docs("analysing")
     [shown] = blocks("pandas and Polars", "text", page)
     assignment, metric = (block.text for block in blocks("GrowthBook", "sql", page))
     with connect_to_tables(terminal.directory / "analytics") as connection:

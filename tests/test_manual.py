@@ -82,7 +82,7 @@ def test_the_page_on_plans_has_the_title_of_each_step() -> None:
 
 
 def test_the_flag_file_of_a_short_trial_is_valid_and_takes_minutes() -> None:
-    [file] = blocks("", "yaml", docs("short-trial"))
+    [file] = blocks("", "yaml", docs("tutorial"))
     contract = load_contract(file.text, "answer.yaml", is_new=True)
 
     plan = contract.plan
@@ -93,7 +93,7 @@ def test_the_flag_file_of_a_short_trial_is_valid_and_takes_minutes() -> None:
 
 @pytest.mark.slow
 def test_the_edits_for_a_short_trial_leave_the_file_of_init_valid(tmp_path) -> None:
-    edits = dict(re.findall(r"`(\w+): (\w+%?)`", docs("short-trial").partition("| what takes time")[2]))
+    edits = dict(re.findall(r"`(\w+): (\w+%?)`", docs("tutorial").partition("| what takes time")[2]))
     file = yaml.safe_load(flag_file())
     del file["experiment"]["factWindow"]
     window = edits.pop("window")
@@ -108,7 +108,7 @@ def test_the_edits_for_a_short_trial_leave_the_file_of_init_valid(tmp_path) -> N
 
 
 def test_the_intervals_of_a_short_trial_are_settings_with_these_defaults() -> None:
-    rows = re.findall(r"\| `EVIDENCE_(\w+)` \| `(\w+)` \| `(\w+)` \|", docs("short-trial"))
+    rows = re.findall(r"\| `EVIDENCE_(\w+)` \| `(\w+)` \| `(\w+)` \|", docs("tutorial"))
     assert len(rows) == 4
     for name, default, _ in rows:
         assert f"| `EVIDENCE_{name}` | `{default}` |" in docs("settings")

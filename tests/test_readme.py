@@ -162,7 +162,8 @@ def test_commands_for_flag_files_print_what_is_shown(tmp_path: Path) -> None:
 
 def test_the_overview_lists_every_view() -> None:
     page = docs("tables")
-    assert set(re.findall(r"\[`(.+?)`\]\(#", page)) == set(re.findall("^### `(.+)`$", page, re.MULTILINE))
+    overview = page.partition("\n## The views\n")[2].partition("\n### ")[0]
+    assert set(re.findall(r"\[`(.+?)`\]\(#", overview)) == set(re.findall("^### `(.+)`$", page, re.MULTILINE))
 
 
 @pytest.mark.parametrize(

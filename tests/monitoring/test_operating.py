@@ -21,7 +21,7 @@ from sinks.storage import LocalStorage
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.pages import README, ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
 
-PAGE: Final = docs("operating", "alerts", "dead-letters", "deploying", "settings", "metrics", "security", "buckets")
+PAGE: Final = docs("operating", "alerts", "dead-letters", "deploying", "settings", "prometheus", "security", "buckets")
 PUBLISHING: Final = docs("publishing")
 ALL_PAGES: Final = README + docs(*(page.stem for page in (ROOT / "docs").glob("*.md")))
 REFUSED: Final = 120

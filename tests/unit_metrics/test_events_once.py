@@ -47,7 +47,7 @@ def test_the_manual_counts_an_event_once_across_flags(tmp_path):
     play.send("outcomes", 3, "bob", None, event="purchase", eventId="order 1", amount=8)
     play.work()
 
-    [query] = blocks("Events of several flags", "sql", docs("other-tools"))
+    [query] = blocks("Events of several flags", "sql", docs("analysing"))
     assert play.ask("SELECT count(*) FROM events_once") == [(6,)]
     assert play.ask(query.text) == [(4, 15)]
 

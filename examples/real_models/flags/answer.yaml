@@ -1,4 +1,4 @@
-# The same model with 4 and with 8 bits per weight. The times are those of docs/short-trial.md: do not deploy them.
+# The same model with 4 and with 8 bits per weight. The times are for a trial: do not deploy them.
 flag:
   key: answer
   type: string
