@@ -144,9 +144,10 @@ RESULTS: Final = TableSpec(
     | _texts("state owner")
     | {"complete_through": TIMESTAMP}
     | _texts("headline explanation"),
+    version=2,
 )
 
-SEGMENTS: Final = TableSpec("segments", effect_columns(SegmentRow))
+SEGMENTS: Final = TableSpec("segments", effect_columns(SegmentRow), version=2)
 
 OPTIONAL_TABLES: Final = (REQUESTS, MODEL_CALLS, FACTS, PROBLEMS, SEGMENTS)
 """The export skips such a table if a user's folder has its name. Version 0.13.0 left these names free."""

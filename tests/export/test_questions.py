@@ -90,7 +90,8 @@ def test_the_questions(tmp_path, monkeypatch):
 
     def answers():
         exported.run()
-        views, *queries = (block.text for block in blocks("", "sql", docs("analysing")))
+        questions, _, _ = docs("analysing").partition("## pandas and Polars")
+        views, *queries = (block.text for block in blocks("", "sql", questions))
         with duckdb.connect() as connection:
             connection.execute(views)
             for query in queries:
