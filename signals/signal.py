@@ -97,6 +97,7 @@ class Signal(_Part):
     lake_id: str | None = Field(
         None, description="The lake whose worker has published it, as in lake.json. Absent up to version 0.15.0."
     )
+    exposures_topic: str | None = Field(None, description="That lake's input topic. Absent up to version 0.15.0.")
     flag_key: str
     experiment_key: str | None = None
     owner: str | None = Field(None, description="The flag's owner when the rule fired. Absent up to version 0.11.0.")

@@ -68,7 +68,7 @@ class SignalPublisher:
         self._clock = clock
         self._on_change = on_change
         self._standby = standby
-        self._lake_id = lake_id
+        self._origin = {"lake_id": lake_id, "exposures_topic": settings.exposures_topic} if lake_id else {}
         self._contracts: Sequence[Contract] = ()
         self._lake_job = BackgroundJob(_SAVE)
         self._kafka_job = BackgroundJob("publish rollback signals")
@@ -233,8 +233,7 @@ class SignalPublisher:
         with self._lock:
             if self._is_published(signal):
                 return False
-            message = self.store.with_incident_id(signal).model_copy(update={"lake_id": self._lake_id})
-            self._queue[_message_key(signal)] = message
+            self._queue[_message_key(signal)] = self.store.with_incident_id(signal).model_copy(update=self._origin)
             return True
 
     def _send(self) -> None:

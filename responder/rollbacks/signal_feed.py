@@ -33,7 +33,8 @@ class SignalFilter:
     """Drops the signals of other lakes, such as staging's, which may share the topic and the flag keys.
 
     The lakes' IDs decide. If an earlier version has published the signal, or our lake has not answered since the start,
-    the topics of the signal's evidence decide. A signal without these counts as ours, so that no rollback is lost.
+    the signal's topics decide. A signal without these counts as ours, so that no rollback is lost. The topics also
+    decide for another lake's copy of a stop, since our lake may have replaced that lake.
     """
 
     def __init__(self, settings: Settings, storage: Storage) -> None:
@@ -60,10 +61,12 @@ class SignalFilter:
 
     def _other_origin(self, signal: Signal) -> str:
         """Describe where a signal comes from; return an empty string if it is ours."""
-        if signal.lake_id and self.lake_id:
-            return "" if signal.lake_id == self.lake_id else f"another lake ({signal.lake_id})"
+        if signal.lake_id and signal.lake_id == self.lake_id:
+            return ""
+        if signal.lake_id and self.lake_id and not _is_copy_of_stop(signal):
+            return f"another lake ({signal.lake_id})"
 
-        topics = {offsets.topic for offsets in signal.evidence.offsets}
+        topics = {signal.exposures_topic, *(offsets.topic for offsets in signal.evidence.offsets)} - {None}
         return "another lake's topics" if topics and topics.isdisjoint(self._settings.topics) else ""
 
 
@@ -75,6 +78,7 @@ class SignalFeed:
     ) -> None:
         self._tail = TopicTail(reader, settings.signals_topic, _LOOK_BACK)
         self._filter = SignalFilter(settings, storage)
+        self._exposures_topic = settings.exposures_topic
         self._publish = publish
         self._batches = deque[list[Signal]]()
         self._copied_at: dict[tuple[str, int], int] = {}
@@ -96,7 +100,7 @@ class SignalFeed:
 
         signals = []
         for signal in self._filter.keep_own(published):
-            if signal.rule == STOP_RULE and signal.ended:
+            if _is_copy_of_stop(signal):
                 self.stopped_at[signal.flag_key] = max(signal.time, self.stopped_at.get(signal.flag_key, 0))
             else:
                 signals.append(signal)
@@ -132,11 +136,16 @@ class SignalFeed:
                 fields = {
                     "id": f"stop-{time}",
                     "lake_id": self._filter.lake_id,
+                    "exposures_topic": self._exposures_topic,
                     "ended": time,
                     "severity": "warning",
                     "summary": "A release was stopped",
                 }
                 self._publish(stop_payload(stop, rollback.variation, time).model_copy(update=fields))
+
+
+def _is_copy_of_stop(signal: Signal) -> bool:
+    return signal.rule == STOP_RULE and bool(signal.ended)
 
 
 def publish_copy(settings: Settings, signal: Signal) -> None:

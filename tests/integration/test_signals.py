@@ -30,8 +30,8 @@ def test_a_severe_issue_is_published_at_once(embedded: str, deploy: Callable[...
     [signal] = deployment.signals()
     assert (signal.flag_key, signal.rule, signal.variation) == ("route", "toxic", "control")
     storage = open_storage(deployment.settings.lake)
-    assert signal.lake_id == read_lake_id(storage)
-    assert SignalStore(storage).all() == [signal.model_copy(update={"lake_id": None})]
+    assert (signal.lake_id, signal.exposures_topic) == (read_lake_id(storage), deployment.settings.exposures_topic)
+    assert SignalStore(storage).all() == [signal.model_copy(update={"lake_id": None, "exposures_topic": None})]
 
 
 def test_a_severe_issue_is_published_before_its_checkpoint(embedded: str, deploy: Callable[..., Deployment]) -> None:

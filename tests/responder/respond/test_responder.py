@@ -274,6 +274,7 @@ def test_only_edits_by_others_count_as_a_restart_of_the_flag(scene):
 
 
 OF_OTHER_TOPICS = SIGNAL.with_evidence(offsets=(OffsetRange(topic="staging", partition=0, first=1, last=1),)).evidence
+WITHOUT_EVENTS = SIGNAL.with_evidence(offsets=()).evidence
 
 
 def test_the_signals_of_another_lake_are_ignored_and_logged_once(scene, caplog):
@@ -293,8 +294,10 @@ def test_the_signals_of_another_lake_are_ignored_and_logged_once(scene, caplog):
         (True, {"evidence": OF_OTHER_TOPICS}, []),
         (True, {"lake_id": "lake", "evidence": OF_OTHER_TOPICS}, ["changed"]),  # from before a change of topics
         (False, {"lake_id": "lake"}, ["changed"]),
-        (False, {"lake_id": "lake", "evidence": SIGNAL.with_evidence(offsets=()).evidence}, ["changed"]),
+        (False, {"lake_id": "lake", "evidence": WITHOUT_EVENTS}, ["changed"]),
         (False, {"lake_id": "staging", "evidence": OF_OTHER_TOPICS}, []),
+        (False, {"exposures_topic": "exposures", "evidence": WITHOUT_EVENTS}, ["changed"]),
+        (False, {"exposures_topic": "staging", "evidence": WITHOUT_EVENTS}, []),
     ],
 )
 def test_the_topics_of_a_signal_decide_unless_both_lakes_are_known(scene, has_lake, fields, statuses):
@@ -315,8 +318,16 @@ def test_a_responder_remembers_its_lake_during_an_outage_and_follows_a_new_lake(
     assert scene.after(0.5, "candidate") == ["changed"]
 
 
-def test_the_stop_of_another_lake_is_not_missed_in_ours(scene):
-    for lake_id, flags in (("staging", []), ("lake", ["route"])):
-        scene.signal(lake_id=lake_id, rule=STOP_RULE, ended=scene.now)
-        scene.after(0.1)
-        assert [*scene.process.signals.stopped_at] == flags
+@pytest.mark.parametrize(
+    ("lake_id", "topic", "flags"),
+    [
+        ("staging", "staging", []),
+        ("lake", "exposures", ["route"]),
+        ("lake", "before a change of topics", ["route"]),
+        ("before a restore into a new lake", "exposures", ["route"]),
+    ],
+)
+def test_a_stop_is_missed_only_if_it_is_of_our_lake_or_our_topics(scene, lake_id, topic, flags):
+    scene.signal(lake_id=lake_id, exposures_topic=topic, evidence=WITHOUT_EVENTS, rule=STOP_RULE, ended=scene.now)
+    scene.after(0.1)
+    assert [*scene.process.signals.stopped_at] == flags
