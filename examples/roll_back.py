@@ -16,6 +16,7 @@ from confluent_kafka import Consumer
 
 APPLY = "--apply" in sys.argv
 TARGET = "fallback"  # what your webhook serves, as in flag.rollback.defaultVariation of the flag file
+EXPOSURES = os.environ.get("EVIDENCE_EXPOSURES_TOPIC", "exposures")  # as for your workers
 
 Signal = dict[str, Any]  # `evidence contracts schema signal` describes it
 
@@ -29,6 +30,8 @@ class NoRedirects(HTTPRedirectHandler):
 
 def objection(signal: Signal) -> str | None:
     """Return why a person has to decide, if one has to."""
+    if signal.get("exposuresTopic", EXPOSURES) != EXPOSURES:  # such as a drill in staging
+        return f"it is about the topic {signal['exposuresTopic']}, and EVIDENCE_EXPOSURES_TOPIC is {EXPOSURES}"
     if signal["severity"] != "severe" or "segment" in signal:
         return "it is a warning, or about one segment"
     if signal.get("variation") == TARGET or signal["evidence"]["numbers"].get("target_is_healthier") == 0:

@@ -35,8 +35,9 @@ def started(bootstrap, url, *options):
 
 def test_a_severe_signal_is_posted_once_and_only_with_apply():
     now = time.time_ns() // 1_000
-    severe = SIGNAL.model_copy(update={"time": now - 30_000_000})
+    severe = SIGNAL.model_copy(update={"time": now - 30_000_000, "exposures_topic": "exposures"})
     others = {
+        "drill": {"exposures_topic": "staging.exposures"},
         "warning": {"severity": "warning"},
         "segment": {"segment": "plan=enterprise"},
         "old": {"time": now - 2 * 3_600_000_000},
