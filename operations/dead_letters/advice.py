@@ -44,6 +44,9 @@ _ASSIGNMENT_FIELDS: Final = ("variation=", "flagKey=", "experimentKey=")
 _HARM_FIELDS: Final = frozenset({"failed", "fallbackUsed", "confirmed"})
 """The booleans that report harm. An unreadable value, such as "timeout", is taken for true, and never left out."""
 
+_NO_HARM: Final = frozenset({"f", "n", "nil", "none", "null", "ok", "success", "undefined"})
+"""The exceptions: other systems' words for false."""
+
 _MILD_SEVERITIES: Final = {
     **dict.fromkeys(("debug", "information", "informational", "none", "notice"), "info"),
     **dict.fromkeys(("low", "minor", "medium", "moderate", "warn"), "warning"),
@@ -268,7 +271,7 @@ class DeadLetterAdviser:
         elif field_name == "severity":
             choices = [_MILD_SEVERITIES.get(value.lower(), "severe")] if value else ["warning", "severe", "info"]
         elif field_name in _HARM_FIELDS:
-            choices = ["true"]
+            choices = ["false" if value.lower() in _NO_HARM else "true"]
         elif field_name == "value" and "value" not in sent.fields:  # Go and Protobuf leave out false and 0
             choices = ["0"]
         return [choice for choice in choices if choice]

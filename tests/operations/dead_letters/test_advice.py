@@ -132,3 +132,16 @@ def test_no_suggestion_makes_a_record_look_healthier(kind, fields, suggested):
 )
 def test_a_time_without_a_zone_gets_a_zone_first(time, suggested):
     assert suggestions("outcome", outcome("u", 12, timestamp=f"2026-06-{time}")) == suggested
+
+
+@pytest.mark.parametrize(("field", "word"), [("failed", "N"), ("failed", "ok"), ("fallbackUsed", "None")])
+def test_a_word_for_false_is_not_taken_for_harm(field, word):
+    assert suggestions("exposure", exposure("u", 12, **{field: word})) == [f"--set {field}=false"]
+
+    def sent(text):
+        value = exposure("u", 12, **{field: text})
+        why = refusal(decode("exposure", arrived(0, value), book=BOOK, now=NOON))
+        return letter(value, topic="exposures", reason=why.reason, details=why.details, flag="route")
+
+    assert not ADVISER.like(sent(word))(sent("timeout"))
+    assert not ADVISER.like(sent("timeout"))(sent(word))
