@@ -252,17 +252,17 @@ class EventSpool:
         return next(iter(sql(query).fetchall()), None)
 
     def _is_exported_again(self, is_changed: str) -> bool:
-        """Return whether the spool and the published events have mostly the same rows during some span of time.
+        """Return whether the spool and the published events share over a fifth of the rows of a span of time.
 
         A row is shared if it is repeated exactly, or meets the SQL condition `is_changed`. The span is that of these
-        rows. Either side may have further rows in it, such as those of another region.
+        rows. Either side may have further rows in it, such as late rows or those of another region.
         """
         query = f"""
             WITH shared AS (
                 SELECT time FROM spool WHERE {_KEY} IN (SELECT key FROM published)
                 UNION ALL SELECT time FROM added WHERE {is_changed}
             )
-            SELECT since < until AND 2 * rows > least(
+            SELECT since < until AND 5 * rows > least(
                 (SELECT count(*) FROM spool WHERE time BETWEEN since AND until),
                 (SELECT count(DISTINCT key) FROM published WHERE time BETWEEN since AND until))
             FROM (SELECT min(time) AS since, max(time) AS until, count(*) AS rows FROM shared)"""

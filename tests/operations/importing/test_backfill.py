@@ -130,6 +130,7 @@ def test_a_corrected_export_is_rejected_even_if_most_of_its_rows_are_new(user):
         [*TIMED[:5], TIMED[5] | {"cost": 100}, *TIMED[6:]],
         [row | {"cost": 100} for row in TIMED],
         [row | {"cost": 100} for row in TIMED[:10]] + later(TIMED),
+        [row | {"cost": 100} for row in TIMED[:10:3]] + [row | {"ticket": "late"} for row in TIMED[1:8]],
     ):
         with pytest.raises(SettingsError, match="was published with other values"):
             publish(user, rows)
