@@ -32,6 +32,8 @@ POSITION_BLOCKS: Final = f"""
 
 _UNMATCHED: Final = "FROM unjoined WHERE reason = 'no_exposure' AND epoch_us(event_time) >= $since"
 
+_IS_FEEDBACK: Final = "user_request_id IS NOT NULL AND is_dead_letter IS false"
+
 _WITH_EXPOSURES: Final = """
     WITH exposures AS (
         SELECT unit_id, window_start AS event_time FROM source.facts
@@ -42,11 +44,13 @@ _WITH_EXPOSURES: Final = """
     ),
     outcomes AS (
         -- A row is an unmatched event. As in the join, it may follow its window by the length of a fact's window.
+        -- Feedback that names its request may come at any later time.
         SELECT unmatched.*, EXISTS (
             FROM exposures
             WHERE exposures.unit_id = unmatched.unit_id
                 AND epoch_us(unmatched.event_time) - epoch_us(exposures.event_time)
-                    BETWEEN -$earliness AND greatest(windows.length, $fact_window) + $fact_window - 1
+                    BETWEEN -$earliness AND if({is_feedback}, epoch_us(unmatched.event_time),
+                        greatest(windows.length, $fact_window) + $fact_window - 1)
         ) AS has_exposure, EXISTS (
             FROM exposures
             WHERE exposures.unit_id = unmatched.unit_id
@@ -93,16 +97,18 @@ def count_orphans(lake: str, since: Instant) -> list[OrphanCount]:
 
 def _query_flags(lake: str, unmatched: str, select: str, since: Instant) -> Iterator[Any]:
     """Yield the rows of a query of `outcomes`, for each flag that has `unmatched` events."""
-    first_times = f"SELECT flag_key, epoch_us(min(event_time)) {unmatched} GROUP BY ALL ORDER BY ALL"
+    columns = f"flag_key, epoch_us(min(event_time)), bool_or({_IS_FEEDBACK})"
+    first_times = f"SELECT {columns} {unmatched} GROUP BY ALL ORDER BY ALL"
     selection = TableSelection(["unjoined"], since=since)
     flags = query_tables(lake, lambda tables: tables.execute(first_times, {"since": since}).fetchall(), selection)
 
-    query = _WITH_EXPOSURES.format(unmatched=unmatched) + select
-    for flag_key, first_time in flags:
-        yield from retry_on_compaction(partial(_query_flag, lake, flag_key, query, first_time))
+    query = _WITH_EXPOSURES.format(unmatched=unmatched, is_feedback=_IS_FEEDBACK) + select
+    for flag_key, first_time, has_feedback in flags:
+        read = partial(_query_flag, lake, flag_key, query, first_time, has_feedback=has_feedback)
+        yield from retry_on_compaction(read)
 
 
-def _query_flag(lake: str, flag_key: str, query: str, since: Instant) -> list[Any]:
+def _query_flag(lake: str, flag_key: str, query: str, since: Instant, *, has_feedback: bool) -> list[Any]:
     storage = open_storage(lake)
     contract = stored_contracts(storage, newest_manifests(storage), flag_key)[-1]
     sources = {(metric.reads, metric.event) for metric in contract.plain_metrics}
@@ -110,7 +116,7 @@ def _query_flag(lake: str, flag_key: str, query: str, since: Instant) -> list[An
     parameters = {"since": since, "earliness": ALLOWED_EARLINESS, "fact_window": contract.window_us}
     parameters["max_clock_error"] = MAX_CLOCK_ERROR
 
-    first_exposure = since - longest_window_of(contract) - contract.window_us
+    first_exposure = 0 if has_feedback else since - longest_window_of(contract) - contract.window_us
     connection = connect(lake, flag=flag_key, flag_views=False, since=first_exposure)
     with closing(connection), closed_on_error(connection, lake):
         connection.register("windows", pa.Table.from_pylist(windows, _WINDOWS))

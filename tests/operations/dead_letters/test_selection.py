@@ -147,3 +147,15 @@ def test_a_replay_from_the_lake_keeps_the_id_and_time_that_were_in_headers(tmp_p
 )
 def test_a_shift_is_suggested_only_if_a_time_zone_explains_it(earliness, hours):
     assert ExposureGap(happened_at=NOON - earliness, exposed_at=NOON).hours_behind == hours
+
+
+@pytest.mark.slow
+def test_late_feedback_is_an_orphan_only_if_its_unit_has_no_earlier_exposure(tmp_path):
+    lab = lab_on_disk(tmp_path)
+    lab.publish("exposures", exposure("ada", 0), exposure("today", 300))
+    thumbs = [json.loads(outcome(unit, 200, userRequestId="r1")) | {"event": "thumb"} for unit in ("ada", "typo")]
+    lab.publish("outcomes", *(json.dumps(thumb).encode() for thumb in thumbs))
+    lab.checkpoint(lab.reader(), close=True)
+
+    assert [(count.event, count.records) for count in count_orphans(str(tmp_path), since=0)] == [("thumb", 1)]
+    assert [orphan.key for orphan in select(lab, ORPHANS)] == [b"typo"]
