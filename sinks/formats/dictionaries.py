@@ -60,7 +60,13 @@ def _coded(chunk: pa.Array) -> pa.DictionaryArray:
 
 def _is_used(coded: pa.DictionaryArray) -> Booleans:
     is_used = np.zeros(len(coded.dictionary), np.bool_)
-    is_used[coded.indices.drop_null().to_numpy()] = True
+    if len(is_used) <= 1:
+        return np.full(len(is_used), coded.null_count < len(coded))
+
+    codes = coded.indices.drop_null().to_numpy()
+    is_used[codes[::64]] = True  # most dictionaries are small, so a sample has all their entries
+    if not is_used.all():
+        is_used[codes] = True
     return is_used
 
 

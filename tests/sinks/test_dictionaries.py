@@ -29,3 +29,8 @@ def test_only_unused_entries_are_dropped(rows):
 
 def test_an_entry_that_another_batch_of_the_file_uses_is_used():
     assert unused(ROWS[:1], ROWS[1:3]) == [("texts", "c"), ("numbers", "c")]
+
+
+def test_a_single_entry_is_unused_if_all_rows_are_null():
+    rows = pa.table({"texts": pa.array(["a", None]).dictionary_encode()})
+    assert (unused(rows), unused(rows[1:])) == ([], [("texts", "a")])
