@@ -120,6 +120,8 @@ class RecordNames(NamedTuple):
     event: str | None = None
     event_id: str | None = None
     event_version: float | None = None
+    route_variation: str | None = None
+    """Of a request without an answer: the candidate whose own route it reports, whichever variation it names."""
 
 
 @dataclass(slots=True)

@@ -18,7 +18,7 @@ from pydantic_core import from_json
 from contracts.dead_letters import TIMESTAMP_HEADER, RecordNames, RecordRefusal, problem, problems_of, refuse
 from contracts.durations import Duration, Instant
 from contracts.events import Event
-from contracts.flags import Contract, ContractBook, variations_serving
+from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook, variations_serving
 from contracts.records import Headers, Record, TruncatedValue
 from contracts.times import MAX_TIME, MIN_TIME, epoch_time, parse_time, record_time
 from contracts.wire.columns import KINDS, Kind
@@ -188,7 +188,17 @@ def extract_names(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
         event=_valid_name(body.get("event")),
         event_id=choose_event_id(body.get("eventId"), envelope),
         event_version=stated_version(sent),
+        route_variation=_find_route_variation(book.flags.get(flag_key or ""), body),
     )
+
+
+def _find_route_variation(contract: Contract | None, fields: Mapping[str, Any]) -> str | None:
+    """Return the only variation that could have run a failed call's route, unless that is control, as for `off`."""
+    if contract is None or not (fields.get("failed") is True or fields.get("cancelled") is True):
+        return None
+    model, prompt, retrieval = (_valid_name(fields.get(name)) for name in ROUTE_DIMENSIONS.values())
+    names = [name for name, route in contract.variations.items() if not route.drift(model, prompt, retrieval)]
+    return names[0] if len(names) == 1 and names != [contract.control] else None
 
 
 def choose_event_id(own_id: object, envelope: EnvelopeContent | None) -> str | None:

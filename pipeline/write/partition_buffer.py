@@ -26,6 +26,7 @@ class RefusedRecord(NamedTuple):
     event: str | None = None
     event_id: str | None = None
     event_version: float | None = None
+    route_variation: str | None = None
     field: str | None = None
 
 

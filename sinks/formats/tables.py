@@ -109,7 +109,7 @@ REFUSED: Final = pa.schema(
         _GENERATION,
         *(pa.field(name, _text) for name in ("field", "event", "event_id")),
         pa.field("event_version", pa.float64()),
-        pa.field("route_variation", _text),  # only lake format 11 has values
+        pa.field("route_variation", _text),
     ]
 )
 

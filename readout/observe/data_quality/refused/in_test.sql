@@ -29,7 +29,10 @@ backfills AS (
 placed AS (
     -- A row is such a record, with all that places it. A record without a flag may name a metric's event instead.
     SELECT *,
-        if(names_flag, named, NULL) AS stated,
+        -- A variation for staff mostly answers. An unknown name that mostly fails comes from a candidate's error handler.
+        avg((route_variation IS NOT NULL)::INT) OVER (PARTITION BY names_flag, kind, variation) > 0.5 AS is_name_of_failures,
+        -- Once a unit has entered, its valid exposures say more than the route of a rejected one.
+        if(names_flag, coalesce(named, if(met IS NULL AND is_name_of_failures, route_variation, NULL)), NULL) AS stated,
         -- The time of publishing may come from the same clock as a local time.
         time < first_call - if(field = 'timestamp', $max_clock_error, $earliness) AS is_early,
         time >= $published_until AND (met IS NOT NULL OR NOT names_flag) AND NOT $is_import AND "offset" > coalesce(last_offset, -1)
