@@ -138,11 +138,12 @@ def exposure(play, day, unit, variation, **fields):
 EXPOSURE_FAULTS = {
     name: damage for name, damage in READABLE.items() if name not in {"zero_time", "flag_typo", "no_flag"}
 } | {
+    "other_name": lambda event: event | {"variation": "treatment"},
     "case_after_a_fallback": lambda event: event | {"variation": "CANDIDATE ", "modelRoute": MODELS["control"]},
 }
 
 
-@pytest.mark.nightly(except_for=["case_after_a_fallback"])
+@pytest.mark.nightly(except_for=["other_name"])
 @pytest.mark.parametrize("fault", EXPOSURE_FAULTS)
 def test_damaged_first_exposures_of_users_who_never_return_make_no_winner(tmp_path, fault):
     play = DamagePlay(tmp_path)
@@ -153,6 +154,19 @@ def test_damaged_first_exposures_of_users_who_never_return_make_no_winner(tmp_pa
     result = play.read()
     assert result.next_step == "pause"
     assert "0 of control and 60 of candidate" in said(result)
+    assert_expands(play, at_once=False)
+
+
+def test_failures_without_a_flag_a_unit_or_a_key_make_no_winner(tmp_path):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.users():
+        for number, task in enumerate(play.tasks(day, unit, variation, is_better=False)):
+            event = without(without(task, "flagKey"), "variation")
+            is_damaged = variation == "candidate" and number >= 3
+            play.publish(day, "" if is_damaged else unit, without(event, "unitId") if is_damaged else event)
+    result = play.read()
+    assert result.next_step == "continue"
+    assert "120 without a variation" in said(result)
     assert_expands(play, at_once=False)
 
 
@@ -171,8 +185,9 @@ def test_events_of_guests_hold_nothing(tmp_path):
 @pytest.mark.parametrize("route", ["control", "candidate"])
 def test_users_outside_the_test_hold_nothing_whichever_route_they_get(tmp_path, route):
     play = DamagePlay(tmp_path)
-    for day, unit, _ in play.better_users():
-        play.publish(day, f"out {unit}", exposure(play, day, f"out {unit}", route) | {"variation": "off"}, "exposures")
+    for number, (day, unit, _) in enumerate(play.better_users()):
+        outside = exposure(play, day, f"out {unit}", route, failed=number % 4 == 0) | {"variation": "off"}
+        play.publish(day, f"out {unit}", outside, "exposures")
     result = play.read()
     assert result.next_step == "expand"
     assert "Rejected records that do not matter: 120 of a variation outside the test." in str(result.proofs)

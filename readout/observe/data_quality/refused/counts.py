@@ -91,8 +91,11 @@ class MissingLetters:
         traffic = history.traffic
         last_call = int(traffic.last[is_during(spans, traffic.last)].max(initial=spans[0].since))
         last_window_end = last_call + longest_window_of(contract)
+        is_of_candidate = traffic.variation.where(lambda name: name != contract.control)
+        candidate_calls = traffic.first[is_of_candidate & history.span.contains(traffic.first)]
         parameters = {
             "flag_key": contract.flag_key,
+            "control": contract.control,
             "variations": sorted({name for version in history.calendar.versions for name in version.variations}),
             "spellings": _spellings(history.calendar.versions),
             "shares": self._shares_of_units(),
@@ -103,6 +106,7 @@ class MissingLetters:
             "spans": [span._asdict() for span in spans],
             "next_experiment": max(history.span.until, declared.until),
             "longest_window": longest_window_of(contract),
+            "first_candidate_call": int(candidate_calls.min(initial=last_call)),
             "last_window_end": last_window_end,
             "published_until": last_window_end + _MAX_PUBLISHING_DELAY,
             "max_clock_error": MAX_CLOCK_ERROR,
