@@ -23,7 +23,7 @@ from signals.signal import Action, OffsetRange, Signal
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, find_restarts
 from signals.statistics.windows import STEP, count_by_window
 from signals.store import QUIET_PERIOD
-from signals.unit_values.findings import INFO, WARNING, FindingArrays, attribute_findings, release_start
+from signals.unit_values.findings import DURING_REQUEST, INFO, WARNING, FindingArrays, attribute_findings, release_start
 from signals.unit_values.observations import ALWAYS_SAMPLED_UNIT, EventArrays, concatenate
 from signals.unit_values.observing import filter_by_kind
 from signals.unit_values.sliding import LOOKBACK
@@ -48,6 +48,9 @@ WITH flagged AS (  -- also the events after the fact window of their unit
     SELECT coalesce(
       list(DISTINCT variation) FILTER (user_request_id = report.user_request_id),
       list(DISTINCT variation) FILTER (trace_id = report.trace_id),
+      list(DISTINCT variation) FILTER (
+        epoch(report.event_time) - epoch(event_time) BETWEEN -{earliness} AND {during_request}
+      ),
       list(DISTINCT variation) FILTER (
         event_time BETWEEN '{release_start}' AND report.event_time + INTERVAL {earliness} SECOND
       )
@@ -205,6 +208,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
             conditions=" AND ".join(conditions),
             score=MIN_FINDING_SCORE,
             earliness=ALLOWED_EARLINESS // 1_000_000,
+            during_request=DURING_REQUEST // 1_000_000,
             release_start=format_time(release_start(self.contract, signal.time)),
             since=format_time(signal.evidence.since - _OUT_OF_ORDER),
             until="" if signal.ended is None else f" AND event_time < '{format_time(signal.ended)}'",

@@ -1,6 +1,7 @@
 """Selects the guardrail events that are findings, and says which variation each is about. Pure.
 
-A finding without a flag belongs to the request that it names, or else to its unit's only variation in the release.
+A finding without a flag belongs to the request that it names or is dated in, or else to its unit's only variation in
+the release.
 """
 
 from dataclasses import dataclass, field, replace
@@ -9,7 +10,7 @@ from typing import Final, Self
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import HOUR, Instant
+from contracts.durations import HOUR, MINUTE, Instant
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.metrics.findings import MIN_FINDING_SCORE, min_finding_size
 from signals.unit_values.observations import EventArrays
@@ -21,6 +22,9 @@ from unit_metrics.kernel.event_rows import ANY_VARIATION
 WARNING: Final = 1
 INFO: Final = 2
 """The labels of guardrail events whose severity is too mild for the rule. All other events have the label 0."""
+
+DURING_REQUEST: Final = MINUTE
+"""A finding that is dated so soon after an exposure is about that request: a live check, or a review with its time."""
 
 
 @dataclass
@@ -85,10 +89,12 @@ def attribute_findings(contract: Contract, observations: FindingArrays) -> Findi
     for row in flagless[np.isin(findings.subject[flagless], exposures.unit)]:
         of_unit = slice(*np.searchsorted(exposures.unit, findings.subject[row] + np.arange(2)))
         times = exposures.time[of_unit]
+        is_before = times <= findings.rank[row] + ALLOWED_EARLINESS
         matches = (
             (exposures.request[of_unit] == findings.request[row]) & (findings.request[row] != 0),
             (exposures.trace[of_unit] == findings.trace[row]) & (findings.trace[row] != 0),
-            (times >= release_start(contract, findings.rank[row])) & (times <= findings.rank[row] + ALLOWED_EARLINESS),
+            is_before & (times >= findings.rank[row] - DURING_REQUEST),
+            is_before & (times >= release_start(contract, findings.rank[row])),
         )
         if (best := next(filter(np.any, matches), None)) is not None:
             first, *others = np.unique(exposures.variation[of_unit][best])

@@ -25,6 +25,8 @@ FINDING = {"event": "review", "guardrail": "unsafe_answer", "value": True, "seve
         ([(20, "candidate")], {}, ["candidate"]),
         ([(2, "candidate"), (1, "control")], {}, [None]),
         ([(20, "control"), (1, "candidate")], {}, [None]),
+        ([(20, "control"), (0.001, "candidate")], {}, ["candidate"]),  # a check during the request
+        ([(20, "candidate"), (0.001, "control")], {}, ["control"]),
         ([(30, "control"), (1, "candidate")], {}, ["candidate"]),  # control's answer was before the release
         ([(20, "control"), (1, "candidate")], {"userRequestId": "request 20"}, ["control"]),
         ([(90, "control"), (1, "candidate")], {"userRequestId": "request 90"}, ["control"]),
