@@ -84,6 +84,7 @@ def test_an_ambiguous_finding_holds_a_winner_without_a_rollback(tmp_path):
     result = play.read()
     assert result.next_step == "pause"
     assert f"evidence signals ack {signal.id[:8]}" in said(result)
+    assert "Telemetry is missing" not in str(result)
 
 
 @pytest.mark.parametrize("has_flag", [True, False])

@@ -130,7 +130,7 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
         yield assessment.objection(Cause.RULE_FIRED, stops_rollout=True)
 
     # A warning about latency or cost says nothing against the comparison. It holds only the step `finish`.
-    warnings = [signal for signal in signals if signal.severity != "severe" and not signal.unusual]
+    warnings = [each for each in signals if each.severity != "severe" and not (each.unusual or each.is_severe_issue)]
     # The proof of data quality reports the warnings about lost values. All other warnings are about telemetry.
     if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):
         yield assessment.objection(Cause.TELEMETRY)
