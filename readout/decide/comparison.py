@@ -113,6 +113,11 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
         of_amounts = compare(with_equal_event_rates(pair), metric, criteria)
         if of_amounts.finding in {"as_good", "better"} and of_amounts.margin == margin:
             finding, loss = of_amounts.finding, of_amounts.loss or 0.0
+        elif metric.role == "guardrail" and of_amounts.effect and not looks_worse(of_amounts, metric):
+            # The fewer events, the less is known of their amounts. So only a sign of larger amounts holds a guardrail.
+            as_counted = replace(analysis, missing_data=())
+            if as_counted.finding in {"as_good", "better"}:
+                finding, loss = "as_good", max(as_counted.possible_loss, 0)
     return MetricComparison(
         pair,
         margin,

@@ -127,6 +127,17 @@ def test_presumed_zeros_never_make_a_candidate_better(tmp_path, options, amount,
     assert result.proposal == ("continue" if verdict == "unfit" else "expand")
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize(("factor", "proposal"), [(1, "expand"), (2, "continue")])
+def test_fewer_refunds_of_varying_amounts_hold_no_winner_unless_they_are_larger(tmp_path, factor, proposal):
+    play = with_guardrail(tmp_path, metric("amount", "mean", "sum", "decrease", event="refund", margin="10%"))
+    for number, day, unit, variation in serve_winner(play):
+        if number % 10 < (1 if variation == "candidate" else 3):
+            amount = play.rng.lognormal(3, 0.7) * (factor if variation == "candidate" else 1)
+            play.send("outcomes", day + MINUTE, unit, variation, event="refund", amount=amount)
+    assert play.read().proposal == proposal
+
+
 def test_the_median_of_a_rare_sum_has_no_zeros(tmp_path):
     play = with_guardrail(tmp_path, metric("amount", "quantile", "sum", "decrease", event="refund", quantile=0.5))
     for number, day, unit, variation in serve_winner(play, count=1_000):
