@@ -10,6 +10,7 @@ from contracts.flags import Metric, RatioMetric
 from contracts.metrics.traits import NEARLY_ALL_SHARE
 from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
 from readout.observed import MetricStats
+from readout.result import GOOD_VERDICTS
 from unit_metrics.history.silences import MIN_EXPECTED_HITS
 
 
@@ -17,20 +18,21 @@ def has_early_events(metric: Metric | RatioMetric, stats: MetricStats, criteria:
     """Return whether nearly all of a metric's events precede their units' first calls, or those events show harm.
 
     A variation cannot affect what happened before it ran, so harm in these events contradicts their times. Purchases
-    from before a test are alike in both variations, and hold nothing.
+    from before a test are alike in both variations, and hold nothing, even if they far outnumber the later ones.
     """
     counted = sum(sample.units_with_rows for sample in stats.provisional or stats.overall)
     for number, part in enumerate(metric.parts):
         if (pair := stats.early.get(part.name)) is None:
             continue
-        early = sum(sample.units_with_rows for sample in pair)
-        if early >= max(MIN_EXPECTED_HITS, NEARLY_ALL_SHARE * (early + counted)):
-            return True
-
         is_denominator = number > 0
         should_rise = (metric.goal == "increase") != is_denominator
-        per_unit = replace(part, goal="increase" if should_rise else "decrease", quantile=None)
+        per_unit = replace(part, goal="increase" if should_rise else "decrease", quantile=None, role="guardrail")
         comparison = compare(pair, per_unit, criteria)
         if comparison.has_enough and looks_worse(comparison, per_unit):
+            return True
+
+        early = sum(sample.units_with_rows for sample in pair)
+        is_harmless = counted >= MIN_EXPECTED_HITS and comparison.finding in GOOD_VERDICTS
+        if early >= max(MIN_EXPECTED_HITS, NEARLY_ALL_SHARE * (early + counted)) and not is_harmless:
             return True
     return False

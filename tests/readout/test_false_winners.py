@@ -65,9 +65,10 @@ def test_accounts_that_are_assigned_whole_pause_a_test(tmp_path, attribute, valu
         ((3, 15), 5, {}, True),
         ((5, 5), 0, {}, True),
         ((30, 30), 10, {}, False),
+        ((100, 100), 5, {}, False),
         ((3, 15), 5, {"after": "1s"}, False),
     ],
-    ids=["local times", "some are early", "all are early", "really before the test", "declared"],
+    ids=["local times", "some are early", "all are early", "really before the test", "always before", "declared"],
 )
 def test_events_before_the_first_exposure_hold_a_verdict_if_they_may_hide_harm(
     tmp_path, early, later, options, is_held
