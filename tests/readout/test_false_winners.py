@@ -109,6 +109,17 @@ def test_a_yes_or_no_metric_on_a_scale_gets_no_good_verdict(tmp_path, aggregate,
     )
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize(("of_control", "proposal"), [((1, 1, 1, 2, 3), "expand"), ((3, 4, 4, 5, 5), "continue")])
+def test_quantities_that_are_mostly_one_are_no_scale(tmp_path, of_control, proposal):
+    play = with_guardrail(tmp_path, metric("n", "proportion", "any", "increase", event="paid", margin=0.1, missing=0))
+    for number, day, unit, variation in serve_winner(play):
+        values = of_control if variation == "control" else (1, 1, 1, 2, 3)
+        if number % 3 == 0:
+            play.send("outcomes", day + MINUTE, unit, variation, event="paid", n=values[number % 5])
+    assert play.read().proposal == proposal
+
+
 @pytest.mark.nightly(except_for=["presumed"])
 @pytest.mark.parametrize(
     ("options", "amount", "verdict"),

@@ -30,12 +30,15 @@ def reads_scale(cohort: Cohort, metric: Metric | RatioMetric) -> bool:
     """Return whether a yes-or-no metric gets grades from 1 upwards, such as stars. Even the lowest counts as a yes.
 
     Counts also have such values. But they often are 0, and the metric asks for `any` or `all` of them, or for few.
+    Quantities have no event instead of a 0, as `missing: 0` declares, and are mostly 1 in each variation.
     """
     for part in filter(reads_yes_or_no, metric.parts):
-        units, with_one, above_one, with_no = cohort.summarise_both(_count_grades, part)
+        counts = np.array(cohort.summarise(_count_grades, part))
+        units, with_one, above_one, with_no = counts.sum(axis=0)
+        is_quantity = part.missing == 0 and all(ones >= larger for _, ones, larger, _ in counts)
         few_units = (1 - COMPLETE_SHARE) * units
         may_be_count = aggregate_traits(part.aggregate).is_boolean or part.goal == "decrease"
-        if with_one and above_one > few_units and not (may_be_count and with_no > few_units):
+        if with_one and above_one > few_units and not (may_be_count and (with_no > few_units or is_quantity)):
             return True
     return False
 
