@@ -43,7 +43,13 @@ def test_a_win_must_hold_without_an_outage_of_control(tmp_path, gain, days, fail
 @pytest.mark.nightly(except_for=["account_id-60-True"])
 @pytest.mark.parametrize(
     ("attribute", "values", "follows_variation"),
-    [("account_id", 60, True), ("account_id", 300, True), ("account_id", 60, False), ("prompt_id", 4, True)],
+    [
+        ("account_id", 60, True),
+        ("account_id", 300, True),
+        ("account_id", 60, False),
+        ("prompt_id", 4, True),
+        ("pod_id", 60, True),
+    ],
 )
 def test_accounts_that_are_assigned_whole_pause_a_test(tmp_path, attribute, values, follows_variation):
     play = Play(tmp_path)

@@ -1,6 +1,7 @@
 """Checks the assignment of a cohort: its split in each period, and the balance of its attributes at entry."""
 
 import math
+import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -40,6 +41,9 @@ With less variance, the normal approximation is unreliable.
 
 _SAMPLED_UNITS: Final = 100_000
 """The IDs of about this many units are counted, since each unit may have its own."""
+
+_MACHINE: Final = re.compile(r"(?i)(^|[_.-])(pod|host|node|instance|container|replica|server|worker|deployment)")
+"""The name of an attribute that says where a request ran. Each variation may have its own machines."""
 
 
 CountSeconds = Callable[[TimeSpan], Sequence[TimeCounts]]
@@ -170,7 +174,7 @@ def _test_ids(cohort: Cohort, columns: Sequence[IdColumn]) -> Iterator[tuple[IdC
     """
     metric_units = {metric.unit for metric in cohort.history.contract.all_metrics}
     for column in columns:
-        if column.attribute not in metric_units:
+        if column.attribute not in metric_units and not _MACHINE.search(column.attribute):
             factors = _log_bayes_factors(cohort, column)
             for no_id in (None, 0):
                 factors.pop(no_id, None)
