@@ -45,7 +45,7 @@ def publish_with_client(lab):
         for task in range(2):
             now = START + timedelta(days=number // 20, minutes=number + 100 * task)
             with evidence.run(user) as run:
-                run.answered(chat(model)[0], cost=0.01)
+                run.answered(chat("gpt-4o" if suffers and task else model)[0], cost=0.01)
                 if suffers and task:
                     run.fell_back(model_route="gpt-4o")
             evidence.outcome(user, "task_done", {"solved": not suffers})
@@ -108,7 +108,9 @@ def test_the_questions(tmp_path, monkeypatch):
                     for row in answer.select(", ".join(f"{column}::TEXT" for column in rounded)).order("ALL").fetchall()
                 ]
 
-    by_model, causes, unpriced, p95, thumbs, hits, one_user, marks, mismatched, rejected, *of_the_test = answers()
+    by_model, causes, slow, unpriced, p95, thumbs, hits, one_user, *of_the_join = answers()
+    marks, mismatched, rejected, *of_the_test = of_the_join
+    assert [row[:2] for row in slow] == [["gpt-4.1", "30"], ["gpt-4o", "51"]]
     assert by_model == [["gpt-4.1", "0.3", "0.0"], ["gpt-4o", "1.0", str(round(4 / 55, 6))]]
     assert causes == [["gpt-4o", "TimeoutError", "4"]]
     assert unpriced == [["gpt-4.1", "0.0"], ["gpt-4o", "0.0"]]

@@ -211,16 +211,15 @@ def test_severe_issues_and_missing_telemetry_see_all_their_events(drawn):
     checks = of_candidate(drawn, "guardrail")
     exposures = sorted((event for event in drawn.events if event.source == "exposure"), key=lambda event: event.time)
     for check in (event for event in drawn.events if event.source == "guardrail" and not event.variation):
-        recent = [
-            exposure.variation
-            for exposure in exposures
-            if exposure.unit == check.unit and -model.EARLINESS <= check.time - exposure.time < 3 * HOUR
-        ]
-        checks += [check] * (recent[-1:] == ["candidate"])
+        earlier = [each for each in exposures if each.unit == check.unit and each.time <= check.time + model.EARLINESS]
+        just_before = [each for each in earlier if each.time >= check.time - 60]
+        checks += [check] * ({each.variation for each in just_before or earlier} == {"candidate"})
+    passed = [each for each in drawn.events if each.source == "guardrail" and each.fields["severity"] == "info"]
+    zero_is_finding = all(each.fields["v"] for each in passed)
     reports = {
         (each.unit, each.time)
         for each in checks
-        if each.fields["severity"] == "severe" and abs(each.fields["v"]) >= 0.5
+        if each.fields["severity"] == "severe" and (each.fields["v"] or zero_is_finding)
     }
     severe = drawn.detectors["severe"]
     signals = find_signal_changes(

@@ -224,7 +224,7 @@ class Model:
             missing = (
                 0
                 if aggregate in {"count", "happened"}
-                else self.metric.get("missing", 0 if aggregate == "sum" else None)
+                else self.metric.get("missing", 0 if aggregate == "sum" and self.metric["kind"] != "quantile" else None)
             )
             return [] if missing is None else [missing]
         if not (values := [value for value in values if value is not None or aggregate in {"count", "happened"}]):
