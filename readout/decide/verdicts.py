@@ -170,10 +170,7 @@ class _Analysis:
     def _check_early_events(self) -> MetricVerdict | None:
         """Leave the metric open if its events seem to be dated too early, unless it shows harm even so."""
         is_doubted = self.context.is_comparable and has_early_events(self.metric, self.stats, self.criteria)
-        if not is_doubted or self._comparison.finding == "worse":
-            return None
-        # A correction has its original's time. If that explains the harm, the fix is to mark it, and not the clock.
-        return self._check_recount() or self._verdict("open", "early_events")
+        return self._verdict("open", "early_events") if is_doubted and self._comparison.finding != "worse" else None
 
     def _check_usable(self) -> MetricVerdict | None:
         """Leave the metric open if an import guessed its meaning, or if its source gives no usable value."""

@@ -193,16 +193,10 @@ def test_an_update_is_recounted_in_the_window_of_each_metric(tmp_path):
 
 
 def test_corrections_of_earlier_outcomes_hold_nothing_once_they_have_their_time(tmp_path):
-    play = HelpdeskPlay(tmp_path, after="1s")
+    play = HelpdeskPlay(tmp_path)
     play.change(1, 1)
     play.change(2, 1, minutes=None)
     assert play.read().next_step == "expand"
-
-
-def test_harm_in_earlier_outcomes_waits_for_the_word_that_their_times_are_right(tmp_path):
-    play = HelpdeskPlay(tmp_path)
-    play.change(1, 1, minutes=None)
-    assert row(play.read(), "escalated").cause == "early_events"
 
 
 @pytest.mark.nightly

@@ -212,10 +212,14 @@ def _find_early(entering: FirstExposures, windows: EntryWindows) -> EventRanges:
 
 
 def _summarise_early(column: MetricColumn, readings: UnitEvents, early: EventRanges) -> npt.NDArray[np.float32]:
-    """Return the value that a metric would have from each entry's early readings alone; NaN without any."""
+    """Return the value that a metric would have from each entry's early readings alone; NaN without any.
+
+    Corrections are left out: they have their original's time, but the variation may have changed their value.
+    """
     if not early.sizes.any():
         return np.full(len(early.start), np.nan, np.float32)
-    is_known = ~np.isnan(readings[column.name])
+    is_correction = (readings["version"] != 0) & (readings["subject"] != 0)
+    is_known = ~np.isnan(readings[column.name]) & ~is_correction
     known = early.among(is_known)
     values = filter_array(readings[column.name], is_known)
     return aggregate_ranges(column.metric, values, known.start, known.stop).astype(np.float32)
