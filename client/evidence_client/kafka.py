@@ -12,10 +12,11 @@ import re
 import sys
 import threading
 import time
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from operator import itemgetter
 from typing import Any, Final
 
@@ -84,8 +85,7 @@ IDLE_S: Final = 0.05  # the same if no acknowledgement is expected
 BATCH: Final = 100  # events produced between two polls: 0.3 ms in which other threads may have to wait
 REFUSED_LOGIN_S: Final = 120.0  # how long events wait while logins are refused; a cluster may only throttle them
 LOGIN_GAP_S: Final = 60.0  # refusals that are further apart are unrelated; librdkafka tries every ten seconds
-BACKLOG_S: Final = 15.0  # how long the queue may stay half full after an outage; librdkafka reconnects within 10 s
-HALF_FULL: Final = 0.5
+STUCK_S: Final = 15.0  # how long later events may overtake the oldest; librdkafka reconnects to a broker within 10 s
 NEARLY_FULL: Final = 0.95
 PURGE_S: Final = 0.5  # the timeout for the delivery reports of purged events, which usually take 10 ms
 
@@ -305,10 +305,10 @@ class SenderLoop:
         self._configuration = configuration
         self._producer: Producer | None = None
         self._pid = os.getpid()
-        self._in_flight = 0  # the number of produced events that have no delivery report yet
+        self._round = 0  # counts the calls of `_run_once`
+        self._in_flight: OrderedDict[int, int] = OrderedDict()  # by round: how many events have no delivery report yet
+        self._overtaken_at: float | None = None  # since when only events of later rounds than the oldest get through
         self._purged: list[tuple[int, Message]] = []  # events that the producer has given back, with their times
-        self._are_brokers_down = False  # whether all brokers were unreachable, and none has acknowledged an event since
-        self._backlog_since: float | None = None
         self._has_answers = False  # whether a broker has accepted or refused any event of this producer
         self._refused_logins: tuple[float, float] | None = None  # the first and the last time of a series
         self._refusal: KafkaError | None = None  # set when logins have been refused for too long
@@ -330,6 +330,7 @@ class SenderLoop:
         else:
             self._sleep(POLL_S if self._in_flight else IDLE_S)
 
+        self._round += 1
         for _ in range(min(BATCH, len(self._queue))):
             entry = self._queue.popleft()
             if isinstance(entry, Purge):
@@ -352,22 +353,16 @@ class SenderLoop:
         return True
 
     def _make_room(self) -> None:
-        """Drop the oldest quarter of the events if they nearly fill the queue, although brokers are reachable.
+        """Drop the oldest quarter of a nearly full queue if its oldest events are stuck, while later ones get through.
 
         Otherwise the events of one partition without a leader would fill the queue, and block all topics.
         """
-        fullness = self._ledger.fullness()
-        if self._are_brokers_down or fullness < HALF_FULL:
-            self._backlog_since = None
+        is_stuck = self._overtaken_at is not None and time.monotonic() - self._overtaken_at >= STUCK_S
+        if not is_stuck or self._ledger.fullness() < NEARLY_FULL:
             return
 
-        now = time.monotonic()
-        self._backlog_since = self._backlog_since or now
-        if fullness < NEARLY_FULL or now - self._backlog_since < BACKLOG_S:
-            return
-
-        self._backlog_since = None
         unsent = self._take_back()
+        self._overtaken_at = None
         count = math.ceil(len(unsent) / 4)
         self._drop(unsent[:count], "queue_full", "a partition has stopped accepting events; check its leader")
         self._queue.extendleft(reversed(unsent[count:]))
@@ -419,13 +414,19 @@ class SenderLoop:
         return self._producer
 
     def _hand_over(self, producer: Producer, message: Message) -> None:
-        producer.produce(
-            self._topics[message.kind], key=message.key, value=message.value, on_delivery=self._on_delivery
-        )
-        self._in_flight += 1
+        on_delivery = partial(self._on_delivery, self._round)
+        producer.produce(self._topics[message.kind], key=message.key, value=message.value, on_delivery=on_delivery)
+        self._in_flight[self._round] = self._in_flight.get(self._round, 0) + 1
 
-    def _on_delivery(self, error: KafkaError | None, record: Record) -> None:
-        self._in_flight -= 1
+    def _on_delivery(self, its_round: int, error: KafkaError | None, record: Record) -> None:
+        if its_round == next(iter(self._in_flight)):
+            self._overtaken_at = None
+        elif error is None:
+            self._overtaken_at = self._overtaken_at or time.monotonic()
+        self._in_flight[its_round] -= 1
+        if not self._in_flight[its_round]:
+            del self._in_flight[its_round]
+
         key, value = record.key() or b"", record.value() or b""
         size = len(key) + len(value)
         if error is not None and error.code() in PURGED:
@@ -436,14 +437,14 @@ class SenderLoop:
         self._has_answers = True
         if error is None:
             self._refused_logins = None
-            self._are_brokers_down = False
             self._ledger.acknowledge(size)
         else:
             reason = REASONS.get(error.code(), "delivery_failed")
             self._ledger.fail(size, reason, f"{record.topic()}: {error.str()}")
 
     def _on_error(self, error: KafkaError) -> None:
-        self._are_brokers_down |= error.code() == BROKERS_DOWN
+        if error.code() == BROKERS_DOWN:
+            self._overtaken_at = None
         if error.code() == LOGIN_REFUSED:
             now = time.monotonic()
             first, last = self._refused_logins or (now, now)

@@ -196,7 +196,7 @@ def test_events_beyond_the_queue_limits_are_dropped(bounds: dict[str, Any]) -> N
 
 @pytest.mark.slow
 def test_a_partition_without_a_leader_does_not_block_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("evidence_client.kafka.BACKLOG_S", 0)
+    monkeypatch.setattr("evidence_client.kafka.STUCK_S", 0)
     with mock_brokers(["exposures", "outcomes"], [], 0, without_leader=["exposures"]) as bootstrap:
         publisher = KafkaPublisher({"bootstrap.servers": bootstrap}, max_messages=20)
         for number in range(1, 41):
@@ -208,8 +208,20 @@ def test_a_partition_without_a_leader_does_not_block_the_others(monkeypatch: pyt
 
 
 @pytest.mark.slow
+def test_a_full_queue_keeps_its_events_while_a_slow_broker_accepts_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("evidence_client.kafka.STUCK_S", 0)
+    with mock_brokers(["outcomes"], [], 50) as bootstrap:
+        publisher = KafkaPublisher({"bootstrap.servers": bootstrap, "batch.num.messages": 2}, max_messages=20)
+        for number in range(60):
+            until(lambda: publisher.counts().queued < 20)
+            assert publisher.publish(message(number))
+        assert publisher.close(60) == 0
+        assert publisher.counts().acknowledged == 60
+
+
+@pytest.mark.slow
 def test_a_full_queue_keeps_its_events_while_all_brokers_are_down(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("evidence_client.kafka.BACKLOG_S", 0)
+    monkeypatch.setattr("evidence_client.kafka.STUCK_S", 0)
     codes: list[int] = []
     configuration = {"bootstrap.servers": NO_BROKER, "error_cb": lambda error: codes.append(error.code())}
     publisher = KafkaPublisher(configuration, max_messages=100)
