@@ -6,6 +6,7 @@ import { errorType, finishReason, isAbort, isFromModel, isTimeout } from "./erro
 import type { Exposure, Metrics } from "./events.ts";
 import type { Pricing } from "./prices.ts";
 import { Reply, type Role } from "./reply.ts";
+import { warnOnce } from "./warnings.ts";
 
 /** An `abort` is a deadline or a user who left; its signal does not say which. */
 type Interruption = "error" | "abort" | "reader_left";
@@ -16,6 +17,9 @@ interface FailedCall {
   signal?: AbortSignal;
   beganAt?: number;
 }
+
+/** The routes that answer without a model. Any other name may be that of a private model. */
+const NO_MODEL = /^(static\/.*|(faq|canned|apology|static|template|rules|human|none)([-_:/ ]\D*)?)$/i;
 
 /** How long an SDK may take to start or continue a stream by itself, without a reader. */
 const GRACE_MS = 1_000;
@@ -291,10 +295,12 @@ export class Request {
 
   /** Returns the metrics of all model calls, and their list unless one call describes the request. */
   measure(pricing: Pricing): { metrics: Metrics; calls?: ListedCall[] } {
-    const { modelRoute } = this.route;
+    const { modelRoute = "" } = this.route;
     const isUnread = this.#hasUnreadAnswer;
-    // Other routes, such as an FAQ or an apology, are no calls.
-    const isOfModel = isUnread && (modelRoute === this.#promised.modelRoute || pricing.isKnownModel(`${modelRoute}`));
+    const isModel = isUnread && (modelRoute === this.#promised.modelRoute || pricing.isKnownModel(modelRoute));
+    const isOfModel = isModel || (isUnread && !NO_MODEL.test(modelRoute));
+    if (isOfModel && !isModel && this.#calls.some((reply) => !reply.isUnbilled))
+      warnOnce("a request has no cost: its route has no usage; pass it, or report static/NAME if it is no model");
     const replies = isOfModel ? [...this.#calls, this.#unreadAnswer()] : this.#calls;
     const calls = replies.map((reply) => listCall(reply, this.#endingOf(reply), pricing));
     // Failed steps then make the totals unknown. Otherwise a timeout and an apology would look cheap.

@@ -20,6 +20,11 @@ from evidence_client.runners import log_of
 CACHE: Final = "cache"
 """The model route of a cache hit."""
 
+_NO_MODEL: Final = re.compile(
+    r"static/.*|(faq|canned|apology|static|template|rules|human|none)([-_:/ ]\D*)?", re.IGNORECASE
+)
+"""The routes that answer without a model. Any other name may be that of a private model."""
+
 _LATEST_CALL: Final[ContextVar[tuple[int, int] | None]] = ContextVar("evidence_latest_call", default=None)
 """The latest call that this thread or task has reported: its request's number, and its position in that request."""
 
@@ -305,11 +310,13 @@ class CallState:
 
         has_unread_answer = self.names_model and self.answer_reader is None and route != CACHE
         if route and has_unread_answer and not (self.failed or self.raised):
-            # Other routes, such as an FAQ or an apology, are no calls.
-            if route == promised_route(assignments).model_route or is_known_model(route):
-                bill.add_unread(route)
-            else:
+            is_model = route == promised_route(assignments).model_route or is_known_model(route)
+            if not is_model and _NO_MODEL.fullmatch(route):
                 bill.count_failed_steps()
+                return bill
+            if not is_model and bill.billed:
+                bill.gaps.append(f"pass the response of {route}, or report static/{route} if it is no model")
+            bill.add_unread(route)
         return bill
 
     def list_calls(self, bill: Bill) -> list[Body] | None:

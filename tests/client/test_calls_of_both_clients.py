@@ -63,6 +63,10 @@ EXAMPLES = {
     "a database error after a cache hit": Example("cached, raise", "", 0),
     "a database error after an FAQ": Example("used small, executed faq, raise", "small", 1),
     "an FAQ": Example("used small, executed faq", "small", 1),
+    "an FAQ with a longer name": Example("used small, executed faq_entry", "small", 1),
+    "another route without a model": Example("used small, executed static/help-v2", "small", 1),
+    "an unread answer of a private model": Example("used small, executed prod-chat", "small, prod-chat?", None),
+    "an unread answer of a model for FAQs": Example("used small, executed faq-ft-v3", "small, faq-ft-v3?", None),
     "an unread answer of the assigned model": Example("used small, executed large", "small, large?", None),
     "an unread answer of a vendor's model": Example("used small, fell_back gpt-4o", "small, gpt-4o?", None),
     "an apology for an empty answer": Example("answered empty, fell_back canned", "large", 10),
@@ -166,6 +170,15 @@ def outcomes_in_typescript(node):
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_the_typescript_client_lists_its_calls(outcomes_in_typescript, name):
     assert_outcome(outcomes_in_typescript[name], EXAMPLES[name])
+
+
+@pytest.mark.parametrize(("route", "warnings"), [("help_center", 1), ("faq", 0), ("large", 0), ("gpt-4o", 0)])
+def test_a_route_that_may_be_no_model_gives_a_warning(route, warnings):
+    evidence = Evidence(MemoryPublisher())
+    with evidence.run(Assignment("route", "u", "candidate", "user", promised=Route("large"))) as run:
+        run.used(RESPONSES["small"], cost=1)
+        run.executed(model_route=route)
+    assert evidence.counts().skipped.get("odd_value", 0) == warnings
 
 
 def test_a_response_after_that_of_another_task_has_no_latency():
