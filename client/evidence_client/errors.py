@@ -1,5 +1,8 @@
 """Reads the exceptions of model calls. Their messages may quote a prompt, and are never read."""
 
+import re
+import traceback
+from contextlib import suppress
 from typing import Final
 
 from evidence_client.events import MAX_NAME_LENGTH
@@ -16,6 +19,11 @@ _API_ERRORS: Final = {
 }
 """The package and the base class of the errors that SDKs raise for a failed model call."""
 _BEDROCK_CALLS: Final = ("Converse", "ConverseStream", "InvokeModel", "InvokeModelWithResponseStream")
+_MODEL_URL: Final = re.compile(
+    r"(/completions|/v1/(responses|messages)|/api/(chat|generate)|:(streamG|g)enerateContent)(\?|$)"
+)
+_TRANSPORTS: Final = ("openai._base_client", "anthropic._base_client", "google.genai._api_client", "ollama._client")
+"""The modules in which SDKs wait for a model's response."""
 
 _MARK: Final = "_evidence_request"
 
@@ -30,14 +38,29 @@ def finish_reason(error: BaseException | None) -> str | None:
 
 
 def is_from_model(error: BaseException) -> bool:
-    """Return whether a model's SDK has raised this error, or its cause, for a failed call."""
+    """Return whether this error, or its cause, shows that a model call has failed."""
     for link in (error, error.__cause__):
-        if getattr(link, "operation_name", None) in _BEDROCK_CALLS:
+        if getattr(link, "operation_name", None) in _BEDROCK_CALLS or _has_model_url(link) or _has_cut_call(link):
             return True
         for base in type(link).__mro__:
             if any(base.__name__ == name and base.__module__.startswith(package) for package, name in _API_ERRORS):
                 return True
     return False
+
+
+def _has_model_url(error: BaseException | None) -> bool:
+    """Return whether an error of httpx, requests, aiohttp, or an SDK that uses them, is about a model's endpoint."""
+    with suppress(RuntimeError):  # httpx raises it for an error without a request
+        request = getattr(error, "request", None) or getattr(error, "request_info", None)
+        return bool(_MODEL_URL.search(str(getattr(request, "url", ""))))
+    return False
+
+
+def _has_cut_call(error: BaseException | None) -> bool:
+    """Return whether this is the cause of asyncio's `TimeoutError`, and the task was waiting for a model."""
+    if error is None or type(error).__name__ != "CancelledError":
+        return False
+    return any(frame.f_globals.get("__name__") in _TRANSPORTS for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 def identify(error: BaseException | None) -> tuple[int, type]:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import NamedTuple
 
+import httpx
 import openai
 import pytest
 
@@ -122,7 +123,7 @@ def outcome_in_python(service):
     assignment = Assignment("route", "u", "candidate", "user", promised=Route("large"))
 
     async def answer():
-        with suppress(LookupError, TimeoutError, openai.APIError), evidence.run(assignment) as run:
+        with suppress(LookupError, TimeoutError, openai.APIError, httpx.HTTPError), evidence.run(assignment) as run:
             await service(run)
 
     asyncio.run(answer())
@@ -210,6 +211,39 @@ def test_bad_json_before_a_fallback_is_no_failed_call():
             run.answered(await call("small"))
 
     assert_outcome(outcome_in_python(service), Example("", "large, small", 11))
+
+
+@pytest.mark.parametrize(
+    ("url", "calls"),
+    [
+        ("https://example.com/v1/chat/completions?api-version=1", "large, large failed ReadTimeout"),
+        ("https://example.com/orders", "large"),
+        (None, "large"),
+    ],
+)
+def test_an_http_error_after_an_answer_is_a_call_if_its_endpoint_is_a_model(url, calls):
+    async def service(run):
+        await play(run, "answered", "tool_call")
+        raise httpx.ReadTimeout("", request=url and httpx.Request("POST", url))
+
+    assert describe(outcome_in_python(service)["evidence.calls"]).replace("?", "") == calls
+
+
+@pytest.mark.parametrize(("waits_for", "calls"), [("model", f"large, {TIMEOUT}"), ("tool", "large")])
+def test_a_deadline_after_an_answer_is_a_call_if_it_ends_the_wait_for_a_model(waits_for, calls):
+    async def service(run):
+        async def hang(*_, **__):
+            deadline.reschedule(0)
+            await asyncio.Event().wait()
+
+        http_client = openai.DefaultAsyncHttpxClient()
+        http_client.send = hang
+        client = openai.AsyncOpenAI(api_key="none", http_client=http_client)
+        await play(run, "answered", "tool_call")
+        async with asyncio.timeout(None) as deadline:
+            await (client.chat.completions.create(model="large", messages=[]) if waits_for == "model" else hang())
+
+    assert describe(outcome_in_python(service)["evidence.calls"]).replace("?", "") == calls
 
 
 def test_a_deadline_within_a_stream_fails_that_call_and_no_other():
