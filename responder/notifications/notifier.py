@@ -201,7 +201,9 @@ class _Channel:
         body = fit_body(lines, actions, notification.link, min(limits, default=sys.maxsize))
         kind = "failure" if notification.needs_action else "warning"
         # For a service that only has Markdown, Apprise would escape a text, and so break the link.
-        body_format = None if all(plugin.notify_format == "markdown" for plugin in plugins) else "text"
+        body_format: str | None = "markdown" if all(each.notify_format == "markdown" for each in plugins) else "text"
+        if all(type(plugin).__name__ == "NotifyGoogleChat" for plugin in plugins):  # there it also escapes Markdown's &
+            body_format, title = None, f"*{title}*"
         return bool(self._apprise.notify(title=title, body=body, notify_type=kind, body_format=body_format))
 
 

@@ -83,11 +83,19 @@ def test_a_large_outage_fits_each_service_with_its_title_action_and_link(monkeyp
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("url", ["gchat://space/key/token", "workflows://example.com/flow/signature"])
-def test_a_service_with_markdown_gets_the_link_unchanged_and_no_markup(monkeypatch, url):
+@pytest.mark.parametrize(
+    ("url", "heading"),
+    [
+        ("gchat://space/key/token", "*Action needed: candidate of route*"),
+        ("workflows://example.com/flow/signature", "'Action needed: candidate of route', 'style': 'heading'"),
+        ("rocket://web/token@example.com", "# Action needed"),
+    ],
+)
+def test_a_service_with_markdown_gets_a_heading_the_link_unchanged_and_no_markup(monkeypatch, url, heading):
     link = "https://our-evidence.example.com/answer_model?experiment=v2&plan=pro#rules"
     [sent] = deliver(monkeypatch, url, ["<users/all> [click](https://example.org) *now*"], link)
     assert link in str(sent)
+    assert heading in str(sent)
     assert not any(markup in str(sent) for markup in ("<users", "[click]", "https://example.org", "*now*"))
 
 
