@@ -113,6 +113,16 @@ test("a closed client sends and connects no more, and leaves the service's produ
   assert.deepEqual([calls, evidence.counts().dropped], [["connect", "send"], { closed: 1 }]);
 });
 
+test("a producer that connects only once gives a warning with the fix", async (t) => {
+  const warn = t.mock.method(process, "emitWarning", () => {});
+  const connect = () => Promise.reject(Object.assign(new Error("connect was called before"), { code: -172 }));
+  const evidence = new Evidence(kafkaPublisher({ connect, send: connect }, { topics: { outcome: "once" } }));
+  evidence.outcome("u", "done");
+  while (!warn.mock.callCount()) await sleep(1);
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /cannot connect again, so pass a function/);
+  await evidence.close(0);
+});
+
 test("every ID may be an integer", () => {
   for (const id of [0, 42, 1795292668348461057n]) {
     const { evidence, published } = recording();
