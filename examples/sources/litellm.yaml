@@ -1,7 +1,8 @@
 # LiteLLM's standard logging payload: one record per attempt of a call. Prompts and answers are not mapped.
 # Callers name the assignment in their request: metadata: {flagKey: …, variation: …, unitId: …}
 # An agent adds userRequestId, with the same value in all calls for one request of a user. Make it a UUID, because a
-# turn's number or a session's ID would merge requests.
+# turn's number or a session's ID would merge requests. A router outside the proxy needs it too, or each of its
+# retries and fallbacks is a request of its own.
 # The names of the events and fields are those of the file from `evidence init`.
 topic: litellm.logs
 
