@@ -5,11 +5,11 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import cache, partial
+from functools import partial
 from typing import Final, Literal, NamedTuple
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.durations import HOUR, MINUTE, Duration, Instant
+from contracts.durations import HOUR, Duration, Instant
 from contracts.errors import (
     ContractError,
     DamagedFile,
@@ -23,6 +23,7 @@ from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
 from contracts.text.formatting import count_of, duration
 from contracts.times import to_microseconds
+from operations.incidents import IncidentReader
 from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_partitions
 from operations.recent_traffic import SAMPLE_SPAN, RecentTraffic
 from pipeline.checks.preflight import known_start_problems
@@ -40,9 +41,7 @@ from runtime.kafka.relay_progress import (
 from runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
 from runtime.kafka.topics import await_brokers, first_offsets_between, held_before, lossy_settings, offsets_of
 from runtime.settings import Settings
-from signals.responses import RollbackReader, RollbackRecord
 from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
-from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import MAX_CLOCK_ERROR, ConfirmedTime, read_confirmed_time
@@ -246,7 +245,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
     is_overdue_problem = overdue is not None and overdue.needs_attention
 
     traffic = partial(RecentTraffic, storage, [*manifests.values()], now=now)
-    harm = [*_open_signals(storage, flags.contracts, traffic, now)]
+    harm = [*_open_signals(storage, now)]
     flag_keys = {*flags.contracts.flags, *(flag for manifest in manifests.values() for flag in manifest.horizons)}
     has_all_topics = len(input_topics) == len(settings.topics)
     worker_problems = known_start_problems(settings, storage, input_topics, flags.contracts) if has_all_topics else ()
@@ -375,29 +374,12 @@ def _has_waited(partitions: Iterable[PartitionStatus], overdue_at: Instant) -> b
     return any(sum(partition.lag.values()) > sum(partition.held.values()) for partition in old)
 
 
-def _open_signals(
-    storage: Storage, contracts: ContractBook, traffic: Callable[[str], RecentTraffic], now: Instant
-) -> Iterator[OngoingHarm]:
-    """Yield the open signals, severe and new first. A signal is a `StoppedHarm` if its variation is rolled back.
-
-    That needs a verified rollback for any signal about the variation, and no traffic since.
-    """
-    signals = SignalStore(storage).all()
-    still_open = [signal for signal in signals if signal.is_open(now)]
+def _open_signals(storage: Storage, now: Instant) -> Iterator[OngoingHarm]:
+    """Yield the open signals, severe and new first. A signal is a `StoppedHarm` if its variation is rolled back."""
+    statuses = IncidentReader(storage).read(now)
+    status_of = {signal.id: status for status in statuses for signal in status.incident.signals}
+    still_open = [signal for status in statuses for signal in status.incident.signals if signal.is_open(now)]
     still_open.sort(key=lambda signal: (signal.severity == "severe", signal.time), reverse=True)
-
-    records = RollbackReader(storage).read() if still_open else {}
-    rollbacks = {(signal.flag_key, signal.variation): records[signal.id] for signal in signals if signal.id in records}
-
-    @cache  # an incident has several signals
-    def is_restarted(flag_key: str, rollback: RollbackRecord) -> bool:
-        """Return whether a stopped variation has had requests in the last hour, after its rollback was verified."""
-        contract = contracts.flags.get(flag_key)
-        if contract is None:
-            return False
-        next_minute = (to_microseconds(rollback.status_at) // MINUTE + 1) * MINUTE
-        stopped = [rollback.variation] if rollback.variation else contract.candidates
-        return traffic(flag_key).has_exposure(stopped, since=max(next_minute, now - HOUR))
 
     for signal in still_open:
         fields = (
@@ -409,8 +391,8 @@ def _open_signals(
             signal.time,
             signal.summary,
         )
-        rollback = rollbacks.get((signal.flag_key, signal.variation))
-        if rollback and rollback.has_stopped(signal) and not is_restarted(signal.flag_key, rollback):
+        rollback = status_of[signal.id].rollback
+        if rollback and rollback.has_stopped(signal):
             yield StoppedHarm(*fields, to_microseconds(rollback.changed_at))
         else:
             yield OngoingHarm(*fields)

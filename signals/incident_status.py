@@ -1,12 +1,15 @@
 """What has been done about an incident, and whether it needs a person. Pure."""
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Self
 
-from contracts.durations import Instant
+import msgspec
+
+from contracts.durations import HOUR, Instant
 from contracts.times import to_microseconds
 from signals.incidents import Incident, is_gap
-from signals.responses import RollbackRecord
+from signals.responses import UNDONE, RollbackRecord
 from signals.signal import Signal
 from signals.store import IssueReview
 
@@ -41,9 +44,27 @@ class IncidentStatus:
 
     def needs_attention(self, now: Instant) -> bool:
         """Return whether it is not over or awaits an acknowledgement, and no verified rollback has stopped it."""
+        return any(self._is_unsettled(signal, now) for signal in self.incident.signals if not self.is_stopped(signal))
+
+    def is_stopped(self, signal: Signal) -> bool:
+        """Return whether a verified rollback has stopped the harm of one of its signals."""
         rollback = self.rollback
-        unstopped = [signal for signal in self.incident.signals if not (rollback and rollback.has_stopped(signal))]
-        return any(self._is_unsettled(signal, now) for signal in unstopped)
+        return rollback is not None and rollback.has_stopped(signal)
+
+    def with_traffic(self, has_exposure: Callable[[Instant], bool], now: Instant) -> Self:
+        """Count a verified rollback as failed if a signal is open, and the variation has had an exposure since.
+
+        `has_exposure` says whether the lake has one from a time on. Only the last hour counts.
+        """
+        rollback = self.rollback
+        is_open = any(signal.is_open(now) for signal in self.incident.signals)
+        if not is_open or rollback is None or rollback.status != "rolled_back":
+            return self
+        if not has_exposure(max(to_microseconds(rollback.status_at), now - HOUR)):
+            return self
+
+        undone = msgspec.structs.replace(rollback, status="still_exposed", detail=f"It was verified, but {UNDONE}.")
+        return replace(self, rollbacks={**self.rollbacks, undone.signal_id: undone})
 
     def _is_unsettled(self, signal: Signal, now: Instant) -> bool:
         if review := self.reviews.get(signal.id):

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from datetime import datetime
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
@@ -12,6 +12,11 @@ from sinks.folders import Folder
 from sinks.storage import Storage
 
 RollbackStatus = Literal["changed", "unverified", "still_exposed", "rolled_back"]
+
+UNDONE: Final = (
+    "the variation gets traffic again while its signal is open. Unless you have restarted it, stop it again, and find "
+    "what has restored the flag, such as a configuration sync"
+)
 
 
 class RollbackRecord(msgspec.Struct, frozen=True, kw_only=True):

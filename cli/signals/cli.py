@@ -3,7 +3,6 @@
 import json
 import os
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -18,6 +17,7 @@ from contracts.flags import Contract
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from operations.dead_letters.reading import parse_time_or_age
+from operations.incidents import IncidentReader
 from pipeline.flag_files.directory import read_flag_files
 from pipeline.flag_files.in_use import with_steps
 from runtime.allocator import retain_freed_memory
@@ -28,7 +28,6 @@ from signals.backtest import latest_contract, read_history, with_usual_past
 from signals.explanation import explain_incident
 from signals.incident_status import IncidentStatus
 from signals.incidents import Incident, find_by_prefix
-from signals.responses import RollbackReader
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import Acknowledgement, SignalStore
@@ -58,16 +57,15 @@ def signals(
             print_result(stored_signal.to_bytes().decode())
         return
 
-    incidents = store.incidents()
-    status_of = partial(IncidentStatus, reviews=store.reviews(), rollbacks=RollbackReader(storage).read())
+    statuses = {status.incident.id: status for status in IncidentReader(storage).read(Clock().now())}
     if signal is None:
-        print_table(terminal.render_incidents([*map(status_of, incidents)], Clock().now()))
+        print_table(terminal.render_incidents([*statuses.values()], Clock().now()))
         return
 
-    incident, named_signal = _find_by_prefix(incidents, signal)
-    status = status_of(incident)
+    incident, named_signal = _find_by_prefix([status.incident for status in statuses.values()], signal)
+    status = statuses[incident.id]
     details = explain_incident(lake, incident, named_signal or incident.main_signal)
-    rollback = status.rollbacks.get(named_signal.id) if named_signal else status.rollback
+    rollback = status.rollback if named_signal is None or named_signal.id in status.rollbacks else None
     if as_json:
         print_result(json.dumps(details | {"rollback": msgspec.to_builtins(rollback)}, ensure_ascii=False))
     else:

@@ -11,6 +11,7 @@ import msgspec
 from contracts.errors import DamagedFile, UnknownUnit
 from contracts.flags import Contract
 from contracts.times import to_datetime
+from operations.incidents import IncidentReader
 from operations.live_facts import create_live_facts
 from operations.readout_jobs.compute import recent_readout
 from operations.readout_jobs.freshness import ReadoutInputs
@@ -28,8 +29,6 @@ from runtime.clock import Clock
 from runtime.settings import Settings
 from signals.incident_status import IncidentStatus
 from signals.incidents import Incident
-from signals.responses import RollbackReader, RollbackRecord
-from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
@@ -46,25 +45,22 @@ class SiteCatalog:
 
     experiments: Mapping[str, set[str | None]]
     """The experiment keys of each flag."""
-    incidents: Sequence[Incident]
-    reviews: Mapping[str, IssueReview]
+    statuses: Sequence[IncidentStatus]
     inputs: Mapping[str, ReadoutInputs]
     """The inputs of each flag's readout; empty while the manifests cannot be read."""
     contracts: Mapping[str, Contract]
     """The current flag file of each flag."""
-    rollbacks: Mapping[str, RollbackRecord]
-    """The status of each rollback, by signal ID."""
     manifests: Sequence[Manifest] | None
     """None while they cannot be read."""
     reads: SharedReads
     """The listings behind the catalog, for the readouts that it shows to be due."""
 
     def status_of(self, incident: Incident) -> IncidentStatus:
-        return IncidentStatus(incident, self.reviews, self.rollbacks)
+        return next(status for status in self.statuses if status.incident is incident)
 
     @property
-    def statuses(self) -> list[IncidentStatus]:
-        return [*map(self.status_of, self.incidents)]
+    def incidents(self) -> list[Incident]:
+        return [status.incident for status in self.statuses]
 
 
 class CatalogReader:
@@ -73,8 +69,7 @@ class CatalogReader:
     def __init__(self, lake: str, health: HealthReader | None = None) -> None:
         self._storage = open_storage(lake)
         self._contracts = ContractStore(self._storage)
-        self._signals = SignalStore(self._storage)
-        self._rollbacks = RollbackReader(self._storage)
+        self._incidents = IncidentReader(self._storage)
         self._inputs = ReadoutInputsReader(lake, health)
         self._stored: Sequence[Contract] = ()
         self._named_versions: set[str] = set()
@@ -100,15 +95,11 @@ class CatalogReader:
             inputs = self._inputs.read(current.values(), Clock().now())
             manifests = self._inputs.manifests
 
-        incidents = self._signals.incidents()
-        rollbacks = self._rollbacks.read() if incidents else {}
         return SiteCatalog(
             experiments=experiments,
-            incidents=incidents,
-            reviews=self._signals.reviews(),
+            statuses=self._incidents.read(Clock().now()),
             inputs=inputs,
             contracts=current,
-            rollbacks=rollbacks,
             manifests=manifests,
             reads=reads,
         )

@@ -23,10 +23,11 @@ def describe_status(status: IncidentStatus, now: Instant) -> str:
 def _describe_course(status: IncidentStatus, now: Instant) -> str:
     """Say whether an incident was rolled back, continues, has been quiet for less than an hour, or is over."""
     incident = status.incident
-    if status.rollback and all(map(status.rollback.has_stopped, incident.signals)):
+    if all(map(status.is_stopped, incident.signals)):
         return "rolled back"
     if incident.ended is None or incident.ended > now:
-        return "continues"
+        has_failed = status.rollback and status.rollback.status == "still_exposed"
+        return "continues, the rollback has failed" if has_failed else "continues"
     time = figures.clock_time(to_datetime(incident.ended), to_datetime(incident.time))
     return f"{'over' if incident.is_over(now) else 'quiet'} since {time}"
 

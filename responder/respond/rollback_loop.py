@@ -67,7 +67,7 @@ class RollbackLoop:
         self._failures = Failures()
         self._flags_read_at = 0
         self._seen_ids: set[str] = set()
-        self._ended_ids: set[str] = set()
+        self._ends: dict[str, Instant] = {}  # by signal ID
         self._own_changes: dict[str, list[tuple[int, int]]] = {}  # by flag; see `RollbackRequest.own_changes`
         self.followed: list[Rollback] = []
         self.book = ContractBook()
@@ -104,11 +104,12 @@ class RollbackLoop:
 
     def _take_signals(self, signals: Sequence[Signal], now: Instant) -> None:
         """Add each new signal that was open in the last day to a rollback. Note ends, and reread the flag files."""
-        self._ended_ids.update(signal.id for signal in signals if signal.ended is not None)
+        self._ends |= {signal.id: signal.ended for signal in signals if signal.ended is not None}
         if signals or now - self._flags_read_at >= MINUTE:
             self._read_flag_files()
             self._flags_read_at = now
-        self.followed = [rollback for rollback in self.followed if self._is_watched(rollback, now)]
+        rollbacks = (self._reopen_if_served(rollback, now) for rollback in self.followed)
+        self.followed = [rollback for rollback in rollbacks if self._is_watched(rollback, now)]
 
         ends = {signal.id: signal for signal in signals if signal.ended is not None}
         self._reports.incidents.note_ends(ends.values())
@@ -129,27 +130,50 @@ class RollbackLoop:
         if self._reports.recall(signal.id, "closed"):
             thread.is_announced = True
             thread.is_rolled_back = bool(earlier_change)
+            if earlier_change and self._may_be_undone_silently(signal):
+                self._verify_again(signal, earlier_change, now)
             return
         # An earlier rollback must still be verified, unless the release has restarted since.
-        is_over = self._is_outdated(signal) if earlier_change else signal.id in self._ended_ids
+        is_over = self._is_outdated(signal) if earlier_change else signal.id in self._ends
         if is_over:
             return
 
         thread.is_announced = True
-        known = next((rollback for rollback in self.followed if rollback.covers(signal, self._ended_ids)), None)
-        rollback = known or Rollback(
-            flag_key=signal.flag_key,
-            experiment_key=signal.experiment_key,
-            variation=signal.variation,
-            target=rollback_target(self._contract(signal.flag_key)),
-            opened_at=now,
-        )
+        known = next((rollback for rollback in self.followed if rollback.covers(signal, self._ends)), None)
+        rollback = known or self._new_rollback(signal, now)
         rollback = replace(rollback, signals=(*rollback.signals, signal))
         if earlier_change:
             rollback = rollback.after_write(earlier_change, now)
         elif rollback.state is RollbackState.ROLLED_BACK:
             self._reports.show(RollbackUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
         self.followed = [*(other for other in self.followed if other is not known), rollback]
+
+    def _new_rollback(self, signal: Signal, now: Instant) -> Rollback:
+        return Rollback(
+            flag_key=signal.flag_key,
+            experiment_key=signal.experiment_key,
+            variation=signal.variation,
+            target=rollback_target(self._contract(signal.flag_key)),
+            opened_at=now,
+        )
+
+    def _verify_again(self, signal: Signal, change: str, now: Instant) -> None:
+        """Follow a rollback that was verified before the responder's restart. Its signals share it again."""
+        blank = self._new_rollback(signal, now).after_write(change, now).reopened(now)
+        blank = replace(blank, relapses=self._reports.count_relapses(signal.id))
+        known = next((other for other in self.followed if replace(other, signals=()) == blank), blank)
+        rollback = replace(known, signals=(*known.signals, signal))
+        self.followed = [*(other for other in self.followed if other is not known), rollback]
+
+    def _may_be_undone_silently(self, signal: Signal) -> bool:
+        """Return whether nothing else would report the variation's return: no new signal, and no release's check."""
+        return signal.id not in self._ends and self._tracker.flag(signal.flag_key) is None
+
+    def _reopen_if_served(self, rollback: Rollback, now: Instant) -> Rollback:
+        if not rollback.verified_at or not any(map(self._may_be_undone_silently, rollback.signals)):
+            return rollback
+        is_served_again = self._evidence(rollback).harmful_began_at > rollback.verified_at
+        return rollback.reopened(now) if is_served_again else rollback
 
     def _take_stops(self, now: Instant) -> None:
         """Give each rollback its stop as the log has it now, and open a rollback for each other stop."""
@@ -187,7 +211,7 @@ class RollbackLoop:
 
         # Act on the strongest signal: prefer an open signal, then a signal that a rollback helps, then the newest.
         signal = max(
-            rollback.signals, key=lambda signal: (signal.id not in self._ended_ids, signal.rollback_helps, signal.time)
+            rollback.signals, key=lambda signal: (signal.id not in self._ends, signal.rollback_helps, signal.time)
         )
         if objection := self._objection(signal, rollback.target):
             return rollback.declined(objection)
@@ -282,7 +306,7 @@ class RollbackLoop:
             f"only the segment {signal.segment} is affected": signal.segment is not None,
             f"a rollback would serve {target}, which is itself affected": target in affected,
             f"a rollback would serve {target}, which is no healthier": not signal.rollback_helps,
-            "the signal ended before the flag could be changed": signal.id in self._ended_ids,
+            "the signal ended before the flag could be changed": signal.id in self._ends,
             "the release was restarted after the signal": self._is_outdated(signal),
         }
         return next((objection for objection, applies in objections.items() if applies), None)
@@ -301,6 +325,7 @@ class RollbackLoop:
         rollback = rollback.after_traffic(evidence, self._policy, now)
         if rollback.state is RollbackState.STILL_EXPOSED:
             self.failed_at[rollback.flag_key] = evidence.last_harm_at
+            self.stopped_through.pop((rollback.flag_key, rollback.variation or ""), None)
         return rollback
 
     def _is_over(self, incident: Incident, now: Instant) -> bool:
@@ -336,10 +361,17 @@ class RollbackLoop:
         return split.served.serves_candidate if split else None
 
     def _is_watched(self, rollback: Rollback, now: Instant) -> bool:
-        """Return whether to keep a rollback. After a release has restarted, new harm needs a new rollback."""
+        """Return whether to keep a rollback. After a restart of the variation, new harm needs a new rollback."""
+        evidence = self._evidence(rollback)
+        if rollback.verified_at and any(map(self._may_be_undone_silently, rollback.signals)):
+            return now - rollback.verified_at < DAY
+        ends = (self._ends.get(signal.id, MAX_TIME) for signal in rollback.signals)
+        if rollback.may_be_undone and evidence.harmful_began_at > max(ends):  # it runs, and has recovered
+            return False
+
         has_no_stop = rollback.state.is_written and not rollback.stop
         was_restarted = has_no_stop and all(map(self._is_outdated, rollback.signals))
-        return not was_restarted and rollback.is_watched(self._evidence(rollback), now)
+        return not was_restarted and rollback.is_watched(evidence, now)
 
     def _is_outdated(self, signal: Signal) -> bool:
         return stops.is_outdated(self._tracker.flag(signal.flag_key), signal)

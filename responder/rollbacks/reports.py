@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import count
 
 import msgspec
 
@@ -69,6 +70,10 @@ class RollbackReports:
             self._warn_once(error)
             return None
 
+    def count_relapses(self, order_id: str) -> int:
+        """Return how often a rollback was undone and then verified again, according to the journal."""
+        return next(relapses for relapses in count() if not self.recall(order_id, f"closed-{relapses + 1}"))
+
     def report(self, rollback: Rollback, now: Instant) -> None:
         """Record a rollback's status for each of its signals, and notify people if the status is new."""
         status = rollback.state.status
@@ -84,6 +89,8 @@ class RollbackReports:
             return
 
         entry = "closed" if rollback.state.is_closed else status  # all final statuses share an entry
+        if rollback.relapses:
+            entry += f"-{rollback.relapses}"
         untold = {self._file_name(order, entry): status for order in new_ids if not self.recall(order, entry)}
         name = None
         if untold and new_ids == rollback.order_ids:
@@ -96,9 +103,9 @@ class RollbackReports:
         else:
             self._unsaved |= untold
 
-        if rollback.state is RollbackState.ROLLED_BACK:
+        if rollback.state is RollbackState.ROLLED_BACK or rollback.relapses:
             for signal in rollback.signals:
-                self.incidents.thread_of(signal).is_rolled_back = True
+                self.incidents.thread_of(signal).is_rolled_back = rollback.state.is_closed
 
     def report_ends(self, is_over: Callable[[Incident], bool], rollbacks: Iterable[Rollback], now: Instant) -> None:
         """Notify people of each incident that is over, if they were told of it, and resolve its alert."""

@@ -4,6 +4,7 @@ docs/architecture.md has the diagram of all transitions, and a test compares it 
 
 A flag service's "OK" does not prove that traffic has moved, so only the traffic closes a rollback. A failed write is
 retried while a signal is open. A release's stop is never given up, and is written again if its candidate comes back.
+Without a release, a person is told if the variation comes back while its signal is open: that may be a restart.
 """
 
 from collections.abc import Collection
@@ -17,6 +18,7 @@ from contracts.text.formatting import duration
 from responder.notifications.updates import ReportedStatus
 from responder.policy import ResponsePolicy
 from responder.traffic.rollbacks import RollbackEvidence
+from signals.responses import UNDONE
 from signals.signal import Evidence, Signal
 
 STOP_RULE: Final = "evidence release stop"
@@ -44,6 +46,8 @@ class RollbackState(StrEnum):
     UNVERIFIED = auto()
     STILL_EXPOSED = auto()
     ROLLED_BACK = auto()
+    REOPENED = auto()
+    """It was verified, but the variation may have users again. A stray request is no news."""
 
     @property
     def awaits_write(self) -> bool:
@@ -51,7 +55,7 @@ class RollbackState(StrEnum):
 
     @property
     def is_written(self) -> bool:
-        return self in {self.CHANGED, self.UNVERIFIED, self.STILL_EXPOSED, self.ROLLED_BACK}
+        return self in {self.CHANGED, self.UNVERIFIED, self.STILL_EXPOSED, self.ROLLED_BACK, self.REOPENED}
 
     @property
     def is_closed(self) -> bool:
@@ -63,7 +67,7 @@ class RollbackState(StrEnum):
         """What programs are told; None while there is nothing to tell."""
         if self in {self.BLOCKED, self.DECLINED, self.GIVEN_UP}:
             return "needs_action"
-        return None if self is self.DUE else cast("ReportedStatus", self.value)
+        return None if self in {self.DUE, self.REOPENED} else cast("ReportedStatus", self.value)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +95,8 @@ class Rollback:
     """Whether the flag service still serves the variation; None if that is unknown."""
     is_logged: bool = False
     """Whether a release's log has got its change, or needs no record of it."""
+    relapses: int = 0
+    """How often it was undone after its verification."""
     changed_at: Instant = 0
     retry_at: Instant = 0
     verified_at: Instant = 0
@@ -108,6 +114,11 @@ class Rollback:
         return self._is_written_or_ordered and not self.state.is_closed
 
     @property
+    def may_be_undone(self) -> bool:
+        """Whether it was verified once, and the variation has had requests since."""
+        return self.state is RollbackState.REOPENED or (self.relapses > 0 and not self.state.is_closed)
+
+    @property
     def _is_written_or_ordered(self) -> bool:
         return self.state.is_written or self.stop is not None
 
@@ -123,7 +134,8 @@ class Rollback:
         # If all its signals have ended, a new signal shows that the variation has users again.
         have_ended = all(earlier.id in ended_ids for earlier in self.signals)
         has_relapsed = self.state.is_written and have_ended and signal.time > self.changed_at
-        return not has_relapsed and self.state not in {RollbackState.STILL_EXPOSED, RollbackState.BLOCKED}
+        has_failed = self.state in {RollbackState.STILL_EXPOSED, RollbackState.BLOCKED}
+        return not (has_relapsed or has_failed or self.may_be_undone)
 
     def is_due(self, now: Instant) -> bool:
         """Return whether to call the flag service. A stop keeps checking the flag after its write."""
@@ -224,11 +236,21 @@ class Rollback:
 
         if not self.state.is_written or has_moved:
             return self
+        if self.may_be_undone:
+            return self._undone() if evidence.harmful_began_at > self.changed_at + policy.grace else self
         return self._with_doubt(evidence, policy, now - last_harm_at, has_stopped=has_stopped)
+
+    def reopened(self, now: Instant) -> Self:
+        """Verify it again, with a new grace period."""
+        return replace(self, state=RollbackState.REOPENED, opened_at=now, changed_at=now, verified_at=0)
 
     def verified(self, finding: str, now: Instant) -> Self:
         written = self.after_write("Set by hand", now)
         return replace(written, state=RollbackState.ROLLED_BACK, finding=finding, verified_at=now)
+
+    def _undone(self) -> Self:
+        relapses = self.relapses + (self.state is RollbackState.REOPENED)
+        return replace(self, state=RollbackState.STILL_EXPOSED, finding=UNDONE, relapses=relapses)
 
     def _with_doubt(
         self, evidence: RollbackEvidence, policy: ResponsePolicy, waited: Duration, *, has_stopped: bool

@@ -126,7 +126,7 @@ def test_pauses_double_up_to_a_limit(stop):
 @pytest.mark.parametrize("state", RollbackState)
 def test_a_new_signal_needs_its_own_write_after_a_failure(state):
     rollback = replace(CHANGED, state=state)
-    has_failed = state in {"blocked", "declined", "given_up", "still_exposed"}
+    has_failed = state in {"blocked", "declined", "given_up", "still_exposed", "reopened"}
     assert rollback.covers(SIGNAL.model_copy(update={"id": "new", "time": NOON + HOUR}), ()) != has_failed
     assert rollback.covers(SIGNAL, ())
 

@@ -30,6 +30,7 @@ EVENTS = {
     "edit or dry run": lambda rollback: rollback.given_up("edited"),
     "objection": lambda rollback: rollback.declined("the signal is only a warning"),
     "write": lambda rollback: rollback.after_write("Set the flag", NOON),
+    "return": lambda rollback: rollback.reopened(NOON) if rollback.verified_at else rollback,
     **{name: lambda rollback, seen=seen: rollback.after_traffic(seen, POLICY, LATER) for name, seen in TRAFFIC.items()},
 }
 
@@ -87,4 +88,4 @@ def test_a_write_by_another_responder_is_verified_although_this_one_had_given_up
 
 def test_programs_get_the_statuses_of_earlier_releases():
     renamed = {state: state.status for state in RollbackState if state.status != state}
-    assert renamed == {"due": None, "blocked": "needs_action", "declined": "needs_action", "given_up": "needs_action"}
+    assert renamed == {"due": None, "reopened": None} | dict.fromkeys(["blocked", "declined", "given_up"], "needs_action")

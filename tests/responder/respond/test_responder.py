@@ -88,9 +88,54 @@ def test_a_restarted_responder_repeats_nothing_and_acts_on_new_harm(scene):
     assert scene.after(1, "candidate") == []
     scene.signal(id="new harm")
     assert scene.after(2) == ["changed", "rolled_back"]
+    for signal_id in (SIGNAL.id, "new harm"):
+        scene.signal(id=signal_id, ended=scene.now)
     scene.start()
     assert scene.after(3, "candidate") == []
     assert len(scene.hook.changes) == 2
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_each_time_that_a_rollback_is_undone_a_person_is_told(scene, restarts):
+    scene.signal()
+    scene.signal(id="second rule")
+    assert scene.after(2) == ["changed", "rolled_back"]
+    for _ in range(2):
+        if restarts:
+            scene.record_deliveries()
+            scene.start()
+        assert scene.after(3, "candidate") == ["still_exposed"]
+        assert scene.process.rollbacks.stopped_through == {}
+        assert scene.after(3, "candidate") == []
+        assert scene.after(2) == ["rolled_back"]
+
+    scene.record_deliveries()
+    titles = [notification.title.partition(":")[0] for notification in scene.inbox]
+    assert titles == ["Rolled back", *["Rollback failed, exposures continue", "Rolled back"] * 2]
+    assert len(scene.hook.changes) == 1
+
+
+def test_a_rollback_is_watched_for_as_long_as_its_signal_is_open(scene):
+    scene.signal()
+    scene.after(2)
+    scene.skip(180)
+    assert scene.after(3, "candidate") == ["still_exposed"]
+
+
+def test_a_stray_request_does_not_undo_a_rollback(scene):
+    scene.signal()
+    scene.after(2)
+    assert scene.after(0.1, "candidate") + scene.after(10, serving=None) + scene.after(5) == []
+    assert RollbackReader(open_storage(scene.settings.lake)).read()[SIGNAL.id].status == "rolled_back"
+
+
+def test_a_restart_is_no_failure_if_the_signal_ends_within_the_grace_period(scene):
+    scene.signal()
+    scene.after(2)
+    restarted_at = scene.now
+    scene.after(1.5, "candidate")
+    scene.signal(ended=restarted_at)
+    assert (scene.after(5, "candidate"), scene.process.rollbacks.followed) == ([], [])
 
 
 def test_a_signal_is_still_acted_on_after_a_dry_run(scene):
