@@ -66,6 +66,7 @@ _MEASURES: Final = {
     "minutes": "min",
     "hours": "h",
     **{currency.lower(): currency for currency in ("USD", "EUR", "GBP")},
+    **{"$": "USD", "€": "EUR", "£": "GBP"},
 }
 _COMBINED_VALUES: Final = {"mean": "means", "sum": "totals", "max": "maxima", "min": "minima"}
 ROUTE_DIMENSIONS: Final[Mapping[str, str]] = {
@@ -764,7 +765,8 @@ def _unit_from_field_name(field: str | None) -> str | None:
     """Return the unit of measurement with which the name of a field ends."""
     if call_field(field) == COST_FIELD:  # our client sets it, from list prices in US dollars
         return "USD"
-    last_word = re.split(r"[_.-]|(?<=[a-z])(?=[A-Z])", call_field(field) or field or "")[-1]
+    name = (call_field(field) or field or "").rstrip(")] ")  # a column's title may be "Cost ($)"
+    last_word = re.split(r"[_. (\[-]|(?<=[a-z])(?=[A-Z])", name)[-1]
     return _MEASURES.get(last_word.lower())
 
 

@@ -3,17 +3,19 @@
 import math
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, date, datetime, timedelta
+from functools import partial
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from contracts.flags import Metric, RatioMetric, unit_kind
-from contracts.text.formatting import amount, count_of, in_unit, plural
+from contracts.text.formatting import amount, count_of, digits, in_unit, plural
 from readout.live_result import ProvisionalMetric
 from readout.result import EffectRow
 
 _NEGLIGIBLE_PERCENT: Final = 1e-3
 _MAX_NAMES_IN_SENTENCE: Final = 3
 _MAX_TIME_WITHOUT_YEAR: Final = timedelta(days=180)
+_AGGREGATE_WORDS: Final = {"any": "at least once", "happened": "at least once", "all": "always"}
 
 
 def plain(name: str) -> str:
@@ -54,6 +56,16 @@ def count_units(number: int, unit: str | None) -> str:
     return count_of(number, unit_kind(unit or "unit").replace("_", " "))
 
 
+def describe_basis(metric: Metric | RatioMetric, assignment_unit: str | None) -> str:
+    """Say what a metric's value is per, as in "sum per user" or "at least once per user"."""
+    if isinstance(metric, RatioMetric):
+        return f"{plain(metric.numerator.name)} per {plain(metric.denominator.name)}"
+    if metric.per_call:
+        return "per request" if metric.needs_requests else "per event"
+    unit = plain(unit_kind(metric.unit or assignment_unit or "unit"))
+    return f"{_AGGREGATE_WORDS.get(metric.aggregate, metric.aggregate)} per {unit}"
+
+
 def is_percentage(row: EffectRow | ProvisionalMetric) -> bool:
     """Return whether a metric is shown as a percentage, and its changes in points."""
     return row.kind == "proportion" or row.is_share
@@ -61,8 +73,17 @@ def is_percentage(row: EffectRow | ProvisionalMetric) -> bool:
 
 def format_value(value: float | None, row: EffectRow | ProvisionalMetric) -> str:
     """Return a value of a row's metric with its unit, as in 840 ms or $0.02."""
-    number = amount(value, "proportion" if is_percentage(row) else "mean")
-    return number if value is None else with_unit(number, row)
+    return amount(None) if value is None else with_unit(_number_formatter(row)(value), row)
+
+
+def _number_formatter(row: EffectRow | ProvisionalMetric) -> Callable[[float], str]:
+    """Return how to write a row's values: with more digits than usual, if only those tell the variations apart."""
+    usual = partial(amount, kind="proportion" if is_percentage(row) else "mean")
+    if not isinstance(row, EffectRow) or row.control_value is None or not row.effect or is_percentage(row):
+        return usual
+    formatters = (usual, partial(digits, max_digits=3), partial(digits, max_digits=4))
+    control, candidate = row.control_value, row.control_value + row.effect
+    return next((write for write in formatters if write(control) != write(candidate)), usual)
 
 
 def with_unit(number: str, row: EffectRow | ProvisionalMetric) -> str:

@@ -375,6 +375,8 @@ class CandidateStats:
     """In an A/B test: how many units of each variation have moved to the other variation."""
     return_days: SamplePair | None = None
     """In an A/B test: on how many days after its first day each unit was active."""
+    unweighted: SamplePair | None = None
+    """The first metric without the weights of periods; None if there is only one period."""
     doubted_ids: Sequence[DoubtedIds] = ()
     findings: Sequence[SevereFindings] = ()
     """The first element has all severe findings; empty if there are none."""

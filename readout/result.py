@@ -555,6 +555,10 @@ class FullReadout(BaseReadout, frozen=True, kw_only=True):
     """The first metric and every other deciding metric in each segment, in the order of `metrics`."""
     data_until: datetime | None = None
     """The end of the data in the units' metric windows."""
+    values_per: Mapping[str, str] = {}
+    """By metric: what its value is per, such as `sum per user`."""
+    unweighted: Sequence[MetricRow] = ()
+    """If the split has changed: the first metric over all units alike, as a spreadsheet would compute it."""
 
 
 def looks_better(row: EffectRow) -> bool:

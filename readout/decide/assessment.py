@@ -225,11 +225,11 @@ class CandidateAssessment:
         """Return a metric's row in the readout's table."""
         return self._row(metric, self.verdicts[metric.name])
 
-    def clean_row(self, metric: Metric | RatioMetric) -> MetricRow:
-        """Return the row of the readout's first metric, computed only from the units that had no incident."""
+    def row_of(self, metric: Metric | RatioMetric, pair: SamplePair) -> MetricRow:
+        """Return a metric's row for other samples, such as those of the units that had no incident."""
         stats = replace(
             self.stats.metrics[metric.name],
-            overall=self.stats.clean,
+            overall=pair,
             declared=None,
             final=None,
             dominant_units=(),

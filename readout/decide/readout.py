@@ -38,7 +38,7 @@ from readout.decide.proofs.model_calls import with_crossed_rates
 from readout.decide.proofs.proof import Proof
 from readout.decide.release.proposal import with_release
 from readout.decide.winners import choose_winner
-from readout.format import to_second
+from readout.format import describe_basis, to_second
 from readout.observed import ObservedRelease, metrics_by_role
 from readout.result import (
     STOP_STEPS,
@@ -227,7 +227,9 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         segments=[row for row in segments if row.name == metrics[0].name],
         segments_by_metric=segments,
         checks=checks,
-        clean=[assessment.clean_row(metrics[0]) for assessment in assessments],
+        clean=[assessment.row_of(metrics[0], assessment.stats.clean) for assessment in assessments],
+        unweighted=[each.row_of(metrics[0], each.stats.unweighted) for each in assessments if each.stats.unweighted],
+        values_per={metric.name: describe_basis(metric, contract.assignment_unit) for metric in metrics},
         routes=tested_routes(contract, [*observed.units]),
         contract_version=contract.version,
         tuned_to=tuned_to(contract),

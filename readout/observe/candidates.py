@@ -41,7 +41,7 @@ from readout.observed import (
     metrics_by_role,
 )
 from readout.result import PeriodRow
-from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort
 from unit_metrics.cohorts.measurement import CohortMeasurement, is_conversion_rate, measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, ExperimentPopulation
 from unit_metrics.cohorts.unit_sets import entry_span
@@ -80,6 +80,7 @@ class CandidateReader:
             metrics={metric.name: stats for metric, stats in zip(metrics, metric_stats, strict=True)},
             periods=self._periods,
             clean=self._sample_without_incidents(metrics[0]),
+            unweighted=self._sample_unweighted(metrics[0]) if len(self._periods) > 1 else None,
             calls=read_calls(population, cohort, self._influence_finder(None), self._recent_cohorts(None)),
             imbalance=find_imbalance(cohort, listed_attributes, self._influence_finder(None)),
             current_split=current_split(cohort) if population.phase == "canary" else None,
@@ -237,6 +238,9 @@ class CandidateReader:
         if metric.quantile:
             sampler = replace(sampler, undiluted=measure_dilution(sampler, metric).undiluted_quantiles)
         return sampler.pair()
+
+    def _sample_unweighted(self, metric: Metric | RatioMetric) -> SamplePair:
+        return replace(self._sampler(metric, self._measure(metric).values), weights=EQUAL_WEIGHTS.of_units).pair()
 
     def _sampler(self, metric: Metric | RatioMetric, values: ReadValues) -> MetricSampler:
         sampler = MetricSampler(self._cohort(unit=metric.unit), values, metric.quantile)

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from contracts.text.formatting import share
 from readout.decide.explain import explanation
+from readout.decide.explain.pauses import stops_harm
 from readout.decide.explain.rollbacks import leading_rollback, stopped_variations
 from readout.format import clock_time, join_names
 from readout.live_result import Outage
@@ -48,7 +49,7 @@ def step_headline(readout: BaseReadout) -> str:
     step = explanation.headline(readout)
     if readout.silence and readout.next_step not in STOP_STEPS and not explanation.decided_release(readout):
         return "Automatic steps wait until the exposures are back"
-    goes_on = readout.next_step not in {None, *STOP_STEPS} and not explanation.decided_release(readout)
+    goes_on = readout.next_step and not stops_harm(readout) and not explanation.decided_release(readout)
     return f"Apart from that: {step}" if goes_on and ongoing_harm(readout) and step != headline(readout) else step
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from readout.result import EffectRow, MarginRow
+from readout.result import EffectRow, MarginRow, MetricRow
 
 _MIN_HALF_WIDTH: Final = 3.0
 _MAX_HALF_WIDTH: Final = 6.0
@@ -28,6 +28,7 @@ class MarginScale:
     def __init__(self, metrics: Sequence[MarginRow], rows: Sequence[EffectRow]) -> None:
         """Choose a scale that shows the estimates of all `rows`, if possible. `metrics` gives their margins."""
         self._margins = {(row.name, row.variation): row.allowed for row in metrics}
+        self._defaults = {row.name for row in metrics if isinstance(row, MetricRow) and row.margin_is_default}
         intervals = filter(None, map(self._in_margins, rows))
         largest_estimate = max((abs(estimate) for _, estimate, _ in intervals), default=0)
         self._half_width = min(max(_MIN_HALF_WIDTH, _HEADROOM * largest_estimate), _MAX_HALF_WIDTH)
@@ -45,7 +46,12 @@ class MarginScale:
         return IntervalBar(low, middle, high, goes_on=(is_cut_left, is_cut_right))
 
     def has_margin(self, row: EffectRow) -> bool:
-        """Return whether a row's margin allows any loss. One in percent of a control's value of 0 does not."""
+        """Return whether a row's margin allows any loss.
+
+        A margin in percent of a control's value of 0 does not. Nor does the default margin, once a loss is significant.
+        """
+        if row.verdict == "worse" and row.name in self._defaults:
+            return False
         margin = self._margins[row.name, row.variation]
         return margin.amount > 0 and not (margin.is_relative and row.control_value == 0)
 

@@ -45,6 +45,7 @@ def _observed_shares(readout: BaseReadout) -> tuple[dict[str, float], str]:
     requests = count_of(sum(counts.values()), "request")
     since = readout.right_now.since if readout.right_now else None
     total_name = f"{requests} since {clock_time(since, readout.now)}" if since else f"the last hour's {requests}"
+    total_name += f", as of {readout.now:%H:%M}"  # on a served page, "Right now" may be newer
     if not any(counts.values()):
         counts = dict(readout.units)
         total_name = unit_name(readout.unit)

@@ -13,6 +13,7 @@ from readout.decide.explain.undecided import (
     far_worse,
 )
 from readout.format import (
+    change,
     format_value,
     is_percentage,
     join_names,
@@ -78,6 +79,18 @@ def footnotes(readout: FullReadout) -> list[str]:
     return [*_describe_confidence(readout.metrics), *gains, *_describe_strict_verdicts(readout.metrics)]
 
 
+def describe_weighting(readout: FullReadout) -> Iterator[str]:
+    """Give the figures that a spreadsheet would show for a test whose split has changed, if they differ."""
+    shown = {(row.name, row.variation): change(row) for row in readout.metrics}
+    for row in readout.unweighted:
+        if row.effect is not None and change(row) != shown[row.name, row.variation] and not is_guessed(readout):
+            yield (
+                f"Over all {unit_name(readout.unit)} alike, {name_in_sentence(readout, row)} is "
+                f"{format_value(row.value, row)} against {format_value(row.control_value, row)} ({change(row)}), which "
+                "misleads: the split has changed, so that compares different times. The table compares within periods."
+            )
+
+
 def name_in_sentence(readout: FullReadout, row: MetricRow) -> str:
     """Return a metric's name, with the candidate if there are several."""
     return f"{plain(row.name)} with {row.variation}" if len(readout.proposals) > 1 else plain(row.name)
@@ -140,15 +153,15 @@ def own_control(row: MetricRow, first_row: MetricRow) -> str:
 
     This happens if candidates ran at different times, and so were compared with different units of control.
     """
-    control_value = format_value(row.control_value, row)
+    control_value = format_value(row.control_value, first_row)
     return "" if control_value == format_value(first_row.control_value, first_row) else f"against {control_value}"
 
 
-def notes(row: MetricRow) -> str:
-    """Return short notes on a metric, such as its role and its unit. The text is often empty."""
+def notes(readout: FullReadout, row: MetricRow) -> str:
+    """Return short notes on a metric, such as its role and what its value is per."""
     parts: list[str] = [] if row.role == "other" else [row.role]
-    if row.unit:
-        parts.append(f"by {row.unit}")
+    if basis := readout.values_per.get(row.name):
+        parts.append(basis)
     if row.window > _DAY_S and not row.is_provisional:
         parts.append(f"after {duration(row.window * 1_000_000)}")
     if row.counts_later_visits:

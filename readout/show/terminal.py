@@ -22,7 +22,7 @@ from readout.show.terminal_tables import (
     scores_table,
 )
 
-_PROOF_STYLES: Final = {"shown": "cyan", "not_shown": "yellow", "broken": "bold red"}
+_PROOF_STYLES: Final = {"shown": "cyan", "not_shown": "yellow", "broken": "bold red", "unchecked": "dim"}
 
 
 _CASE_LENGTH: Final = 60
@@ -205,8 +205,9 @@ def _proofs(readout: FullReadout) -> Table:
     has_several_candidates = len(readout.proposals) > 1
     for proof in readout.proofs:
         name = words.PROOF_NAMES[proof.name] + (f", {proof.variation}" if has_several_candidates else "")
-        status = Text(words.PROOFS[proof.status], _PROOF_STYLES[proof.status])
-        table.add_row(Text(name), status, Text(safe_text(proof.text), "dim" if proof.status == "shown" else ""))
+        status = words.proof_status(readout, proof)
+        text = Text(safe_text(proof.text), "dim" if status in {"shown", "unchecked"} else "")
+        table.add_row(Text(name), Text(words.PROOFS[status], _PROOF_STYLES[status]), text)
     return table
 
 

@@ -62,14 +62,16 @@ def metrics_table(readout: FullReadout, width: int) -> Iterator[RenderableType]:
         build = partial(_multi_candidate_table, readout, scale)
         layouts = _MULTI_CANDIDATE_LAYOUTS
     else:
-        lines = [_Line(row, metric_words.notes(row), metric_words.verdict(readout, row)) for row in readout.metrics]
+        lines = [
+            _Line(row, metric_words.notes(readout, row), metric_words.verdict(readout, row)) for row in readout.metrics
+        ]
         build = partial(_single_candidate_table, readout.control, lines, scale)
         layouts = _SINGLE_CANDIDATE_LAYOUTS
     if explanation.is_guessed(readout):  # without bars, because it is unknown which side is better
         layouts = layouts[-1:]
     yield from _fit_to_width(build, layouts, width)
 
-    footnotes = metric_words.footnotes(readout)
+    footnotes = [*metric_words.describe_weighting(readout), *metric_words.footnotes(readout)]
     if any(row.units and min(row.control_known, row.known) < 1 for row in readout.metrics):
         footnotes.insert(0, 'A sample size "n of N" means that only n of the N units have a value.')
     if footnotes:
@@ -122,7 +124,8 @@ def _multi_candidate_table(readout: FullReadout, scale: MarginScale, bar_width: 
     for _, group in groupby(readout.metrics, key=lambda row: row.name):
         rows = [*group]
         first = rows[0]
-        name = Text.assemble((metric_label(first), "bold"), (f": {readout.control}", "dim"))
+        basis = readout.values_per.get(first.name, "per unit")
+        name = Text.assemble((metric_label(first), "bold"), (f", {basis}: {readout.control}", "dim"))
         control_units = metric_words.units(first.control_units, value_share=first.control_known)
         table.add_row(name, format_value(first.control_value, first), control_units)
         for row in rows:

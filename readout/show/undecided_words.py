@@ -6,7 +6,8 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from contracts.metrics.margins import Margin
+from readout.decide.explain.margins import smallest_margin
+from readout.decide.explain.pauses import kind_of
 from readout.decide.explain.undecided import (
     NEVER,
     OPEN_VERDICTS,
@@ -34,8 +35,8 @@ _EXPECTED_AFTER_HALT: Final[Mapping[NextStep | None, str]] = {
 _MAX_SUGGESTED_MARGIN: Final = 0.5
 """As a share of control's value. Nobody would choose a wider margin."""
 
-_MAX_MARGIN_IN_POINTS: Final = 0.02
-"""Up to this size, a proportion's margin is suggested in points rather than as a share of control."""
+_MAX_SHOWN_FACTOR: Final = 10
+"""A worst case beyond this multiple of control's value only says that there is too little data, as for a p95."""
 
 
 class UndecidedMetric(NamedTuple):
@@ -101,11 +102,12 @@ def margins(readout: FullReadout) -> list[str]:
     """For guardrails without a margin: explain the default, and suggest the smallest margins that hold today."""
     undecided = _worst_row_per_metric(readout, (*OPEN_VERDICTS, "worse"))
     rows = [row for row in undecided if row.margin_is_default and row.role == "guardrail"]
+    rows = [row for row in rows if row.verdict != "worse" or kind_of(readout, row.variation) != "trade_off"]
     if not rows:
         return []
 
     sentences = ["The default margin is 10%."]
-    suggestions = [f"{row.name} {margin}" for row in rows if (margin := _suggest_margin(row))]
+    suggestions = [f"{row.name} {margin}" for row in rows if (margin := smallest_margin(row, _MAX_SUGGESTED_MARGIN))]
     if suggestions:
         sentences.append(f"Margins that would cover today's worst case: {join_names(suggestions)}.")
     return sentences
@@ -146,32 +148,6 @@ def _expected_wait(row: MetricRow) -> tuple[datetime, float]:
     """Return a sort key: the forecast time, and then the possible loss as a multiple of the margin."""
     margins_at_risk = (row.could_lose or 0) / row.allowed.amount if row.allowed.amount else math.inf
     return row.ready_at or NEVER, margins_at_risk
-
-
-def _suggest_margin(row: MetricRow) -> Margin | None:
-    """Return the smallest margin that the metric would be within today; None if it is over half of control's value.
-
-    A proportion's margin of up to 2 points is given in points. Other margins are relative if the present margin is.
-    """
-    if row.could_lose is None or row.low is None or row.high is None or row.could_lose <= 0:
-        return None
-    control = abs(row.control_value or 0)
-    is_relative = row.allowed.is_relative
-    harmful_limit = row.high if row.goal == "decrease" else -row.low
-    possible_loss = row.could_lose * control if is_relative else row.could_lose  # in the metric's own unit
-    absolute_loss = max(harmful_limit, possible_loss)
-
-    if is_percentage(row) and absolute_loss <= _MAX_MARGIN_IN_POINTS:
-        return Margin(_round_up(absolute_loss), is_relative=False)
-    if control and absolute_loss > _MAX_SUGGESTED_MARGIN * control:
-        return None
-    return Margin(_round_up(row.could_lose if is_relative else absolute_loss), is_relative)
-
-
-def _round_up(value: float) -> float:
-    """Round up to two significant digits: 0.1234 becomes 0.13."""
-    second_digit = 10.0 ** (math.floor(math.log10(value)) - 1)
-    return float(f"{math.ceil(value / second_digit) * second_digit:.2g}")
 
 
 def _worst_row_per_metric(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
@@ -217,6 +193,8 @@ def _format_worsened_value(row: MetricRow, loss: float) -> str:
     value = row.control_value + absolute_loss if row.goal == "decrease" else row.control_value - absolute_loss
     if is_percentage(row):
         value = min(max(value, 0), 1)
+    elif value > _MAX_SHOWN_FACTOR * row.control_value > 0:
+        return f"over {format_value(_MAX_SHOWN_FACTOR * row.control_value, row)}"
     elif row.low is not None and row.control_value + row.low >= 0:  # the interval ends at 0 if no value is negative
         value = max(value, 0)
     return format_value(value, row)

@@ -1,6 +1,6 @@
 """The texts of a readout besides its headline and its metrics, the same on the terminal and on the page."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -11,6 +11,7 @@ from readout.decide.explain.explanation import (
     manual_stop,
     summary,
 )
+from readout.decide.explain.pauses import PauseKind, kind_of, stops_harm
 from readout.decide.explain.reasons import shared_reasons, variation_reasons
 from readout.decide.explain.rollbacks import leading_rollback, stopped_variations
 from readout.format import (
@@ -21,7 +22,7 @@ from readout.format import (
     moment,
 )
 from readout.observed import FAILURE_RATE, FALLBACK_RATE
-from readout.result import BaseReadout, CheckRow, FullReadout, SignalRow
+from readout.result import STOP_STEPS, BaseReadout, CheckRow, FullReadout, ProofRow, SignalRow
 from readout.show.incidents import ongoing_incidents
 from readout.show.live_words import has_counted_values
 
@@ -39,7 +40,13 @@ CHECKS: Final = {
     "accounted": "Records unaccounted for",
 }
 _RATES: Final = {"fallback": FALLBACK_RATE, "failure": FAILURE_RATE}
-PROOFS: Final = {"shown": "no problem found", "not_shown": "not known yet", "broken": "problem"}
+_PAUSE_STEPS: Final[Mapping[PauseKind | None, str]] = {"trade_off": "your_choice", "doubt": "no_verdict"}
+PROOFS: Final = {
+    "shown": "no problem found",
+    "not_shown": "not known yet",
+    "broken": "problem",
+    "unchecked": "not checked",
+}
 PROOF_NAMES: Final = {
     "assignment": "Traffic split",
     "execution": "Model calls",
@@ -93,7 +100,7 @@ def how_to_stop(readout: BaseReadout) -> str | None:
     is_rolled_back = rollback is not None and rollback.status != "still_exposed"
     failing = readout.right_now.outages.keys() if readout.right_now else set()
     fails_alone = bool(failing) and failing <= readout.next_steps.keys()  # only candidates fail
-    is_proposed = readout.proposal in {"pause", "roll_back"} and not (readout.imported or readout.ended)
+    is_proposed = stops_harm(readout) and not (readout.imported or readout.ended)
     if not (is_proposed or fails_alone) or is_rolled_back or manual_stop(readout):
         return None
 
@@ -143,7 +150,7 @@ def _shown_step(readout: FullReadout, variation: str) -> str:
         return "rolled_back"
     if any(reason.rule == "runner_up" and reason.variation == variation for reason in readout.reasons):
         return "runner_up"
-    if step := readout.next_steps[variation]:
+    if step := _PAUSE_STEPS.get(kind_of(readout, variation), readout.next_steps[variation]):
         return step
     return "undecided" if readout.imported else "offline"
 
@@ -191,6 +198,24 @@ def _describe_source_problems(readout: FullReadout) -> list[str]:
         f"No figures for {join_names(dict.fromkeys(names))}: {problem}."
         for problem, names in metrics_by_problem.items()
     ]
+
+
+def proof_status(readout: FullReadout, proof: ProofRow) -> str:
+    """Return a proof's status, or `unchecked` for a check that imported files can never settle."""
+    return "unchecked" if readout.imported and proof.status == "not_shown" and not proof.blocks else proof.status
+
+
+def unexplained_proofs(readout: FullReadout) -> list[ProofRow]:
+    """Return the proofs that need attention, unless the reasons for the next step already explain them."""
+    paragraph, rows = advice(readout)
+    said = " ".join([paragraph, *(row.why for row in rows)])
+
+    def is_explained(proof: ProofRow) -> bool:
+        is_cause = proof.status == "broken" and readout.next_steps[proof.variation] in STOP_STEPS
+        return proof.text in said or (is_cause and not leading_rollback(readout))
+
+    unpassed = (proof for proof in readout.proofs if proof_status(readout, proof) in {"not_shown", "broken"})
+    return [proof for proof in unpassed if not is_explained(proof)]
 
 
 def describe_passed_proofs(readout: FullReadout) -> str:

@@ -9,6 +9,7 @@ import msgspec
 from contracts.durations import HOUR, Instant
 from contracts.releases.plan import REDUCTIONS
 from readout.decide.explain import explanation
+from readout.decide.explain.pauses import pause_kind
 from readout.result import BaseReadout
 from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
@@ -66,12 +67,14 @@ class NextStepAnnouncer:
         stored = self._load(f"{name}.json")
         before = stored if stored.stage == stage else _AnnouncedSteps(stage, ["continue"], count=stored.count)
 
-        differs_since = None if step == before.steps[-1] else (before.differs_since or now)
+        kind = pause_kind(readout)
+        news = step if kind in {None, "harm"} else str(kind)  # harm is news after a doubt, although both pause
+        differs_since = None if news == before.steps[-1] else (before.differs_since or now)
         after = msgspec.structs.replace(before, differs_since=differs_since)
-        if step not in before.steps or now - (differs_since or now) >= _RENOTIFY_AFTER:
-            earlier_steps = [other for other in before.steps if other != step]
-            after = _AnnouncedSteps(stage, [*earlier_steps, step], count=before.count + 1, is_in_outbox=True)
-        if after.is_in_outbox and step == after.steps[-1]:  # repeated, in case its sender has crashed
+        if news not in before.steps or now - (differs_since or now) >= _RENOTIFY_AFTER:
+            earlier_steps = [other for other in before.steps if other != news]
+            after = _AnnouncedSteps(stage, [*earlier_steps, news], count=before.count + 1, is_in_outbox=True)
+        if after.is_in_outbox and news == after.steps[-1]:  # repeated, in case its sender has crashed
             self._send(f"{name}/{after.count}-{step}", readout, step, now)
         if after != stored:
             self._storage.replace(f"{name}.json", msgspec.json.encode(after))

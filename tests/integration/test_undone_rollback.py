@@ -53,7 +53,7 @@ def test_an_undone_rollback_pages_and_leads_the_overview(apache, deploy, monkeyp
             responder.signals.read(world.clock())
             responder.update_traffic()
             responder.rollbacks.step(world.clock)
-            return sum(sent.startswith(title) for sent in inbox.titles) == times
+            return sum(sent.title.startswith(title) for sent in inbox) == times
 
         until(is_told, 120, title)
         deployment.read_to_end()

@@ -5,7 +5,8 @@ from typing import Final
 
 from contracts.releases.steps import Step
 from contracts.releases.summaries import ReleaseSummary
-from contracts.text.formatting import amount
+from contracts.text.formatting import amount, verb_for
+from readout.decide.explain.pauses import describe_accepted_prices, pause_headline
 from readout.decide.explain.reasons import reasons
 from readout.decide.explain.release_steps import (
     describe_approval,
@@ -75,7 +76,9 @@ def headline(readout: BaseReadout) -> str:
     if stopped and still_harmful:
         return _HEADLINES["pause"].format(join_names(still_harmful))
     is_finished = readout.release and readout.release.is_finished
-    return "Finished, but a rule has fired since" if is_finished else _describe_next_step(readout)
+    return (
+        "Finished, but a rule has fired since" if is_finished else _describe_next_step(readout) + _name_winners(readout)
+    )
 
 
 def summary(readout: BaseReadout) -> str:
@@ -136,8 +139,8 @@ def brief(readout: BaseReadout) -> str:
 
 
 def closing_remarks(readout: FullReadout) -> list[str]:
-    """Return the sentences that follow the reasons: about the decision date, and about an import's single look."""
-    return [*_warn_of_decision_date(readout), *_offer_single_look(readout)]
+    """Return the sentences that follow the reasons: a winner's price, the decision date, an import's single look."""
+    return [*describe_accepted_prices(readout), *_warn_of_decision_date(readout), *_offer_single_look(readout)]
 
 
 def unapproved_traffic(readout: BaseReadout) -> ReleaseProblem | None:
@@ -203,11 +206,19 @@ def _describe_next_step(readout: BaseReadout) -> str:
     if readout.next_step == "keep_control":
         no_winner = "The imported test shows no winner" if readout.imported else f"Keep {readout.control}"
         return _describe_choice(readout) or no_winner
-    if readout.next_step != "continue":
-        names = [name for name, step in readout.next_steps.items() if step == readout.next_step]
-        is_unproven = any(reason.rule == "unproven" for reason in readout.reasons)
-        return _HEADLINES[readout.next_step].format(join_names(names)) + (", unproven" if is_unproven else "")
-    return _describe_waiting(readout)
+    if readout.next_step in {"pause", "continue"}:
+        return pause_headline(readout) if readout.next_step == "pause" else _describe_waiting(readout)
+    names = [name for name, step in readout.next_steps.items() if step == readout.next_step]
+    is_unproven = any(reason.rule == "unproven" for reason in readout.reasons)
+    return _HEADLINES[readout.next_step].format(join_names(names)) + (", unproven" if is_unproven else "")
+
+
+def _name_winners(readout: BaseReadout) -> str:
+    """Return the end of a headline that stops one candidate, if another has won."""
+    winners = [name for name, step in readout.next_steps.items() if step in {"expand", "make_default"}]
+    if not winners or readout.next_step not in STOP_STEPS:
+        return ""
+    return f"; {join_names(winners)} {verb_for(len(winners), 'win')}"
 
 
 def _describe_waiting(readout: FullReadout) -> str:

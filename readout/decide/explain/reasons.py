@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
+from readout.decide.explain.pauses import explain_trade_off, kind_of
 from readout.format import capitalize_first, change, plain, shortlist
 from readout.result import (
     GOOD_VERDICTS,
@@ -48,16 +49,16 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
     rows = [row for row in readout.metrics if row.variation == name]
     step = readout.next_steps[name]
 
-    is_before_test = readout.compared_state != "ab"
-    if is_before_test and "worse" not in codes:
-        return objections
-    if step == "roll_back" or "lead" in codes:
+    if kind_of(readout, name) == "trade_off":
+        return [*explain_trade_off(readout, name)]
+    is_harmless_canary = readout.compared_state != "ab" and "worse" not in codes
+    if not is_harmless_canary and (step == "roll_back" or "lead" in codes):
         return [*_describe_metrics(rows), *objections]
 
     is_too_early = step in {"continue", "resume"} and "minimum_units" in codes
     are_metrics_in_headline = "open_guardrail" in codes and len(readout.next_steps) == 1
     is_paused_by_proof = step == "pause" and "worse" not in codes
-    if is_too_early or are_metrics_in_headline or is_paused_by_proof:
+    if is_harmless_canary or is_too_early or are_metrics_in_headline or is_paused_by_proof:
         return objections
 
     if step == "exclude_segment" and readout.release and readout.decision.scoped:

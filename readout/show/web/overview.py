@@ -9,9 +9,10 @@ from typing import Final, Literal
 from contracts.durations import Instant
 from readout.dead_letter_result import DeadLetterCount
 from readout.decide.explain import explanation
+from readout.decide.explain.pauses import PauseKind, pause_kind, stops_harm
 from readout.decide.explain.rollbacks import leading_rollback
 from readout.decide.explain.undecided import far_worse
-from readout.result import STOP_STEPS, BaseReadout
+from readout.result import BaseReadout
 from readout.show.headline import OngoingHarm, ongoing_harm
 from readout.show.health_words import health_verdict
 from readout.show.incident_words import describe_rules
@@ -81,6 +82,7 @@ class FlagRow:
     """Whether a step of the release plan waits for a person."""
     step: str | None = None
     """The next step in words, if the headline reports harm instead."""
+    pause_kind: PauseKind | None = None
 
     @property
     def has_unstopped_harm(self) -> bool:
@@ -90,7 +92,8 @@ class FlagRow:
         if self.rollback:
             return self.rollback.status != "rolled_back"
         continues_despite_harm = self.proposal == "continue" and bool(self.far_worse)
-        return self.proposal in {"pause", "roll_back"} or continues_despite_harm
+        is_harm = self.proposal in {"pause", "roll_back"} and self.pause_kind in {None, "harm"}
+        return is_harm or continues_despite_harm
 
     @property
     def needs_decision(self) -> bool:
@@ -124,6 +127,7 @@ def summarize(readout: BaseReadout) -> FlagRow:
         is_harmful=harm is not None,
         awaits_approval=bool(readout.release and readout.release.awaiting_approval),
         step=_step_against(harm, readout) if harm else None,
+        pause_kind=None if explanation.unapproved_traffic(readout) else pause_kind(readout),
     )
 
 
@@ -132,7 +136,7 @@ def _step_against(harm: OngoingHarm, readout: BaseReadout) -> str | None:
     step = explanation.headline(readout)
     if step == harm.title:
         return None
-    return step if readout.next_step in STOP_STEPS else "Find the cause"
+    return step if stops_harm(readout) else "Find the cause"
 
 
 def with_dead_letters(row: FlagRow, groups: Iterable[DeadLetterCount]) -> FlagRow:
