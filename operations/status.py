@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, Literal, NamedTuple
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.durations import HOUR, Duration, Instant
+from contracts.durations import HOUR, Duration, Instant, format_duration
 from contracts.errors import (
     ContractError,
     DamagedFile,
@@ -58,7 +58,6 @@ from unit_metrics.views import query_tables
 TIMEOUT_S: Final = 5.0
 """How long to wait for the brokers."""
 
-RESTART_EXPORT: Final = "start it again; to retire it, run it once without --every"
 
 _MIN_FREE_BYTES: Final = 100_000_000
 """A disk counts as full if its free space is below both this size and 1% of the disk.
@@ -580,6 +579,12 @@ def unconfirmed_time(confirmed: ConfirmedTime | None) -> Duration:
     return unconfirmed if unconfirmed > MAX_CLOCK_ERROR else 0
 
 
+def how_to_restart(export: TablesExport) -> str:
+    """Return the fix for an export that no longer runs its rounds."""
+    every = format_duration(export.every or 0)
+    return f"start it again: {export.command} --every {every}; to retire it, run it once without --every"
+
+
 def export_risks(exports: Iterable[TablesExport], now: Instant) -> Iterator[PipelineBlocker]:
     """Yield a risk for each export that should be running, but is silent, fails or is behind."""
     for export in exports:
@@ -587,7 +592,9 @@ def export_risks(exports: Iterable[TablesExport], now: Instant) -> Iterator[Pipe
             continue
         subject = f"The export to {export.place}"
         if not export.is_running(now):
-            yield PipelineBlocker(f"{subject} has been silent for {duration(now - export.seen_at)}.", RESTART_EXPORT)
+            yield PipelineBlocker(
+                f"{subject} has been silent for {duration(now - export.seen_at)}.", how_to_restart(export)
+            )
         elif export.problem:
             text, _, fix = export.problem.partition("; ")
             yield PipelineBlocker(f"{subject} fails: {text}.", fix or "see its log")

@@ -24,6 +24,7 @@ class DeadLetterCount(msgspec.Struct, frozen=True):
     example: str
     """The position of the newest dead letter, in the form that `evidence dlq show` takes."""
     first: datetime
+    topic: str
 
     @property
     def fault(self) -> str:
@@ -49,8 +50,10 @@ class OpenDeadLetters(msgspec.Struct, frozen=True):
     """The dead letters that are not settled."""
 
     groups: Sequence[DeadLetterCount] = ()
-    """The most recent first."""
+    """The largest first, but those that may need no person last."""
     step: int = 60
     """Seconds per step."""
     steps: Sequence[DeadLetterStep] = ()
     """The last hour, day or two weeks, whichever is the first to have all letters."""
+    complete_through: datetime | None = None
+    """Records that were published after this time may be missing; null if that is unknown."""

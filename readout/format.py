@@ -144,9 +144,11 @@ def _percent_formatter(shares: Sequence[float | None], digits: int) -> Callable[
     return lambda value: _format_signed(value * 100, digits)
 
 
-def day(time: datetime | date | None) -> str:
-    """Return a date, as in 6 January."""
-    return "no date" if time is None else f"{time.day} {time:%B}"
+def day(time: datetime | date | None, now: datetime | None = None) -> str:
+    """Return a date, as in 6 January; with its year, if that is not the year of `now`."""
+    if time is None:
+        return "no date"
+    return f"{time.day} {time:%B}" + (f" {time.year}" if now and now.year != time.year else "")
 
 
 def future_day(time: datetime, now: datetime) -> str:
@@ -154,9 +156,9 @@ def future_day(time: datetime, now: datetime) -> str:
     return f"{day(time)} {time.year}" if time - now > _MAX_TIME_WITHOUT_YEAR else day(time)
 
 
-def moment(time: datetime) -> str:
-    """Return a time, as in 6 January 14:05."""
-    return f"{day(time)} {time:%H:%M}"
+def moment(time: datetime, now: datetime | None = None) -> str:
+    """Return a time, as in 6 January 14:05; with its year, if that is not the year of `now`."""
+    return f"{day(time, now)} {time:%H:%M}"
 
 
 def to_second(time: datetime) -> datetime:
@@ -211,5 +213,5 @@ def clock_time(time: datetime, now: datetime) -> str:
 
 
 def with_visible_spaces(name: str) -> str:
-    """Return a name, in quotes if it begins or ends with a space: `'control '` is not `control`."""
-    return name if name == name.strip() else repr(name)
+    """Return a name, in quotes if it has a stray space or an invisible character: `'control '` is not `control`."""
+    return name if name == name.strip() and name.isprintable() else repr(name)

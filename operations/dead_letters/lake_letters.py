@@ -4,7 +4,7 @@ The topics' letters expire, and an orphan that a long metric may count never get
 values of its records, so they can still be replayed. The table `refused` has no values, so its letters can only be
 shown, dismissed and waived.
 
-The lake does not know when a record was rejected. These letters have the time that the pages show: the Kafka timestamp
+Where the lake does not say when a record was rejected, its letter has the time that the pages show: the Kafka timestamp
 of a refused record, and the event time of an unjoined record.
 """
 
@@ -135,7 +135,7 @@ def _to_letter(row: dict[str, Any]) -> DeadLetter:
 
     # The lake lacks the record's key and headers, which may have held the event's unit, time and ID.
     value = _with_event_id(row["value"], row["event_id"]).encode() if row["value"] else None
-    headers = [(TIMESTAMP_HEADER, format_time(row["time"], "microseconds").encode())] if value else []
+    headers = [(TIMESTAMP_HEADER, format_time(row["record_time"], "microseconds").encode())] if value else []
     if value and row["event_id"] is None and row["checksum"] is not None:
         headers.append((CHECKSUM_HEADER, b"%d" % row["checksum"]))
     return DeadLetter(
@@ -149,7 +149,7 @@ def _to_letter(row: dict[str, Any]) -> DeadLetter:
         details=json.dumps(problems),
         group="",
         failed_at_us=row["time"],
-        timestamp_us=row["time"],
+        timestamp_us=row["record_time"],
         version="",
         replay_count=0,
         key=row["unit_id"].encode() if row["unit_id"] else None,

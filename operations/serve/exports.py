@@ -2,7 +2,7 @@
 
 from contracts.durations import Instant
 from contracts.times import to_datetime
-from operations.status import RESTART_EXPORT, PipelineBlocker, export_risks
+from operations.status import PipelineBlocker, export_risks, how_to_restart
 from readout.pipeline_result import ExportOverview
 from sinks.exports import TablesExport, read_exports
 from sinks.storage import Storage
@@ -17,7 +17,7 @@ def describe_exports(storage: Storage, now: Instant) -> list[ExportOverview]:
 def _describe(export: TablesExport, now: Instant) -> ExportOverview:
     risk = next(export_risks([export], now), None)
     if export.every and export.has_stopped:  # that pages nobody, but the tables no longer follow the lake
-        risk = PipelineBlocker(f"The export to {export.place} was stopped.", RESTART_EXPORT)
+        risk = PipelineBlocker(f"The export to {export.place} was stopped.", how_to_restart(export))
     return ExportOverview(
         place=export.place,
         format=export.format,

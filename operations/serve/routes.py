@@ -26,7 +26,15 @@ from readout.show.web.overview import FlagRow, by_urgency, overview_page, owned_
 from readout.show.web.pipeline import pipeline_page
 from readout.show.web.right_now import pending_page, replace_right_now, right_now_section
 from readout.show.web.signals import incident_page, incidents_page
-from readout.show.web.site import PageAge, flag_link, render, with_age, with_pipeline_problem, with_refresh
+from readout.show.web.site import (
+    PageAge,
+    flag_link,
+    path_segment,
+    render,
+    with_age,
+    with_pipeline_problem,
+    with_refresh,
+)
 from runtime.clock import Clock
 from signals.explanation import explain_incident
 from signals.incidents import find_by_prefix
@@ -64,6 +72,7 @@ class SiteRoutes:
             "/dead-letters/{flag:[^/]+}": self._dead_letters,
             "/docs/": self._manual,
             "/docs/{page}": self._manual,
+            "/docs/{page}/": self._remove_slash,
             "/{flag:.+}": self._readout,
         }
         for path in {"/healthz", f"{self._prefix}/healthz"}:
@@ -157,7 +166,8 @@ class SiteRoutes:
         is_readout_old = (now - entry.computed_at).total_seconds() > self._site.fresh_s
         is_live = is_readout_old and page != rendered.html and self._site.catalog.error is None
         has_old_state = entry.has_old_state(catalog.inputs.get(flag_key))
-        return self._live_html(page, entry.age._replace(has_live_section=is_live, has_old_state=has_old_state))
+        age = entry.age._replace(has_live_section=is_live, has_old_state=has_old_state)
+        return self._live_html(page, age._replace(newer_file=await self._site.newer_flag_file(flag_key)))
 
     async def _readout_json(self, request: web.Request) -> web.Response:
         entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
@@ -185,7 +195,7 @@ class SiteRoutes:
         explain = partial(explain_incident, self._site.settings.lake, incident, signal)
         key = ("signal", signal.id, len(incident.signals), incident.ended)  # a cache entry keeps its arguments
         try:
-            details, entry = await asyncio.wait_for(self._site.detail(key, explain), _CHART_S)
+            details, entry = await asyncio.wait_for(self._site.detail_with_units(key, explain), _CHART_S)
         except TimeoutError:
             return self._live_html(render_page("The chart is being computed."), self._site.catalog.age, _PENDING_S)
         except EvidenceError as error:
@@ -202,7 +212,8 @@ class SiteRoutes:
 
         count_relayed = partial(count_relay_letters, self._site.settings.lake, flag_key)
         relayed, _ = await self._site.detail(("relay letters", flag_key), count_relayed)
-        return self._live_html(dead_letters_page(flag_key, groups, relayed), entry.age)
+        page = dead_letters_page(flag_key, groups, relayed, letters.complete_through, datetime.now(UTC))
+        return self._live_html(page, entry.age)
 
     async def _manual(self, request: web.Request) -> web.Response:
         """Serve a page of the manual."""
@@ -213,6 +224,9 @@ class SiteRoutes:
 
     async def _add_slash(self, request: web.Request) -> web.Response:
         raise _redirect(request, f"./{request.rel_url.raw_name}/")
+
+    async def _remove_slash(self, request: web.Request) -> web.Response:
+        raise _redirect(request, f"../{path_segment(request.match_info['page'])}")
 
     @web.middleware
     async def _warn_of_pipeline_problem(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -6,11 +6,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime
+from functools import partial
 from typing import Any, Final, TypeVar
+
+import msgspec
 
 from contracts.durations import DAY
 from contracts.errors import EvidenceError, StorageUnavailable, UnknownFlag
 from contracts.times import to_datetime
+from operations.readout_jobs.local_flag import local_flag_file
 from operations.serve.cache import CachedResult
 from operations.serve.content import CatalogReader, RenderedReadout, SiteCatalog
 from operations.serve.exports import describe_exports
@@ -21,9 +25,10 @@ from readout.observe.data_quality.dead_letters import DeadLetterCounter
 from readout.observe.data_quality.orphans import count_orphans
 from readout.observe.data_quality.record_flow import count_records
 from readout.observe.live.activity import ActivityReader
-from readout.pipeline_result import ExportOverview, PipelineOverview
+from readout.pipeline_result import PipelineOverview
 from runtime.clock import Clock
 from runtime.settings import Settings
+from sinks.folders import Folder
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PipelineHealth
 from sinks.storage import open_storage
@@ -43,6 +48,7 @@ _COUNT_S: Final = 3.0
 _PAUSE_FACTOR: Final = 50  # so that counting dead letters ahead of their cache's expiry takes at most 2% of the time
 _RETRY_S: Final = 1.0
 _MAX_LOOKUPS: Final = 8
+_THREADS: Final = ("catalog", "health", "details", "lookups", "checks")
 
 _T = TypeVar("_T")
 
@@ -59,7 +65,7 @@ class SiteContent:
         self.catalog = CachedResult(CatalogReader(settings.lake, self._health).read, self._storage)
         self._readouts = ReadoutCache(settings, self.catalog, self.fresh_s)
         self._details: dict[Hashable, CachedResult[Any]] = {}
-        self._threads = {name: ThreadPoolExecutor(1, name) for name in ("catalog", "health", "details", "lookups")}
+        self._threads = {name: ThreadPoolExecutor(1, name) for name in _THREADS}
         self._threads["live"] = ThreadPoolExecutor(2, "live")  # the last hour of a large flag takes seconds
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
         self._is_warm = False
@@ -163,14 +169,19 @@ class SiteContent:
         entry = self._details.get("dead letters")
         if entry and entry.staleness > max(self.live_s, _PAUSE_FACTOR * entry.attempt_s):
             await asyncio.wait([entry.refresh(self._threads["details"])], timeout=_RETRY_S)
-        return await self.detail("dead letters", lambda: self._letters.count(Clock().now()))
+        return await self.detail("dead letters", self._count_letters)
+
+    def _count_letters(self) -> OpenDeadLetters:
+        through = min((partition.complete_through for partition in self.health().partitions), default=None)
+        return msgspec.structs.replace(self._letters.count(Clock().now()), complete_through=through)
 
     async def pipeline_status(self) -> PipelineOverview:
         """Return the state of the pipeline. The health of its workers never waits long for a query."""
         catalog = await self.current_catalog()
         last_weeks_orphans = self.detail("orphans", lambda: count_orphans(self.settings.lake, Clock().now() - 7 * DAY))
+        current_exports = self._check("exports", lambda: describe_exports(self._storage, Clock().now()), self.live_s)
         letters, orphans, exports = await asyncio.gather(
-            if_ready(self.dead_letters()), if_ready(last_weeks_orphans), self._exports()
+            if_ready(self.dead_letters()), if_ready(last_weeks_orphans), current_exports
         )
 
         manifests = catalog.manifests
@@ -184,12 +195,23 @@ class SiteContent:
             exports=exports,
         )
 
-    async def _exports(self) -> list[ExportOverview] | None:
-        """Return the exports of tables; None if they are not read yet. Waits up to a second for a newer result."""
-        read = CachedResult(lambda: describe_exports(self._storage, Clock().now()), self._storage)
-        entry: CachedResult[list[ExportOverview]] = self._details.setdefault("exports", read)
-        if entry.staleness > self.live_s:
-            await asyncio.wait([entry.refresh(self._threads["live"])], timeout=_RETRY_S)
+    async def newer_flag_file(self, flag_key: str) -> str | None:
+        """Return the name of the flag's file on this machine, if it is newer than the version in the lake."""
+        compare = partial(local_flag_file, self.settings.flags, self.settings.lake, flag_key)
+        local = await self._check(("flag file", flag_key), compare, _RETRY_S)
+        return local.newer.file if local and local.newer else None
+
+    async def detail_with_units(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, CachedResult[Any]]:
+        """Like `detail`, for content that names units. It is computed anew once a deletion has begun or ended."""
+        folders = (Folder.FORGOTTEN, Folder.FORGETTING)
+        deletions = await self._check("deletions", lambda: [len(self._storage.list(name)) for name in folders], 0)
+        return await self.detail((key, *(deletions or ())), compute)
+
+    async def _check(self, key: Hashable, read: Callable[[], _T], fresh_s: float) -> _T | None:
+        """Return the result of a quick read; None if there is none yet. Waits up to a second for a newer result."""
+        entry: CachedResult[_T] = self._details.setdefault(key, CachedResult(read, self._storage))
+        if entry.staleness > fresh_s:
+            await asyncio.wait([entry.refresh(self._threads["checks"])], timeout=_RETRY_S)
         return entry.value
 
     async def look_up(self, compute: Callable[[], _T]) -> _T:

@@ -256,6 +256,9 @@ def _write_unjoined(inputs: CloseInput, fate: _FateCodes, write: WriteRows, piec
             "reason": DictionaryColumn(fate[events].astype(np.int64), FATES).map_to_strings(),
             "value": values_without_ignored_text(rows),
             "is_dead_letter": pa.array(is_dead_letter[events]),
+            "rejected_at": pa.array(
+                np.full(len(rows), inputs.now or 0), TIMESTAMP, mask=~is_dead_letter[events] | (inputs.now is None)
+            ),
         }
         write("unjoined", build_table(rows, computed, UNJOINED))
     return is_dead_letter

@@ -66,6 +66,8 @@ class CloseInput:
     See `Manifest.strict_through`.
     """
     generation: int = 1
+    now: Instant | None = None
+    """The processing time, which only dates the rows of dead letters."""
 
     @property
     def sources(self) -> Sequence[SegmentReader]:

@@ -378,7 +378,7 @@ class PartitionReader:
             names = names._replace(unit=None, event=None, event_id=None)
 
         field_name = wrong_field(refusal.details)
-        refused = RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names, field_name)
+        refused = RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names, field_name, now)
         self.unsaved.refused.append(refused)
         self._send(self._options.dead_letters.for_refusal(refusal, names, self._logs[topic], now))
 

@@ -103,7 +103,9 @@ class CheckpointWriter:
                 staging.write_events()
             else:
                 everything = closes == "everything"
-                staging.write_close(watermark, self.allowed_lateness, self.memory, everything=everything)
+                staging.write_close(
+                    watermark, self.allowed_lateness, self.memory, everything=everything, now=self.clock()
+                )
             staging.write_records()
         self.on_step("flush")
         dead_letters = DeadLetterFactory(base.group, base.pipeline_version)

@@ -28,6 +28,7 @@ class RefusedRecord(NamedTuple):
     event_version: float | None = None
     route_variation: str | None = None
     field: str | None = None
+    rejected_at: Instant | None = None
 
 
 @dataclass(slots=True)

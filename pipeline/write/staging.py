@@ -157,7 +157,9 @@ class StagedCheckpoint:
         for rows in _rows_of_each_file(sources, SEGMENT):
             self._segments += self._write_file(self._write_segment, rows)
 
-    def write_close(self, watermark: Instant, allowed_lateness: Duration, memory: int, *, everything: bool) -> None:
+    def write_close(
+        self, watermark: Instant, allowed_lateness: Duration, memory: int, *, everything: bool, now: Instant
+    ) -> None:
         """Close the windows up to the watermark. Write the decided rows in parts, then the events that stay open."""
         base = self._base
         new, loaded = self._load_small([segment for segment in base.segments if base.is_new(segment)], memory)
@@ -176,6 +178,7 @@ class StagedCheckpoint:
             everything=everything,
             strict_through=base.strict_through,
             generation=base.generation,
+            now=now,
         )
 
         self._residue = []  # `_write` adds the windows that close now; older windows are added at the end

@@ -10,7 +10,7 @@ from itertools import count
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from contracts.text.formatting import amount, in_unit
+from contracts.text.formatting import amount, digits, in_unit
 from readout.format import moment, with_visible_spaces
 from readout.unit_result import REASONS, LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 
@@ -57,7 +57,7 @@ def numbers(under_flag: UnitUnderFlag, metric: MetricOfUnit) -> str:
 
 def yes_or_no(value: float) -> str:
     """Format 1 as "yes", 0 as "no", and any other value as a number."""
-    return {1.0: "yes", 0.0: "no"}.get(value, f"{value:g}")
+    return {1.0: "yes", 0.0: "no"}.get(value, digits(value))
 
 
 class TimelineLine(NamedTuple):
@@ -163,4 +163,4 @@ def _details(record: RecordOfUnit) -> Iterator[str | None]:
         yield "confirmed" if record.confirmed else "not confirmed"
     else:
         values = record.values or {}
-        yield ", ".join(f"{name} {value:g}" for name, value in values.items()) or record.event
+        yield ", ".join(f"{name} {digits(value)}" for name, value in values.items()) or record.event

@@ -1,6 +1,7 @@
 """The texts of a readout besides its headline and its metrics, the same on the terminal and on the page."""
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -55,13 +56,13 @@ PROOF_NAMES: Final = {
 }
 
 
-def extent(readout: BaseReadout) -> str:
+def extent(readout: BaseReadout, now: datetime | None = None) -> str:
     """Say how many units are compared and when they entered, as in "4,000 users, 1 June to 14 June"."""
     units = count_units(sum(readout.units.values()), readout.unit)
     if not isinstance(readout, FullReadout):
         return units
-    first = day(readout.from_)
-    last = day(readout.until)
+    first = day(readout.from_, now)
+    last = day(readout.until, now)
     entered = f"on {first}" if first == last else f"{first} to {last}"
     if readout.data_until and readout.data_until.date() > readout.until.date():
         return f"{units}, first exposed {entered}; data through {day(readout.data_until)}"

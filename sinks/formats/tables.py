@@ -82,6 +82,9 @@ EVENTS: Final = pa.schema(
     ]
 )
 
+_REJECTED_AT: Final = pa.field("rejected_at", TIMESTAMP)
+"""When a worker made the record's dead letter, by its clock. Null without a dead letter, and up to format 11."""
+
 UNJOINED: Final = pa.schema(
     [
         *_required_strings("reason", "topic"),
@@ -96,6 +99,7 @@ UNJOINED: Final = pa.schema(
         *_event_fields("trace_id", "settings"),
         pa.field("is_dead_letter", pa.bool_()),
         *_event_fields("user_request_id", "error_type", "listed_calls"),
+        _REJECTED_AT,
     ]
 )
 
@@ -110,6 +114,7 @@ REFUSED: Final = pa.schema(
         *(pa.field(name, _text) for name in ("field", "event", "event_id")),
         pa.field("event_version", pa.float64()),
         pa.field("route_variation", _text),
+        _REJECTED_AT,
     ]
 )
 

@@ -30,13 +30,15 @@ _LETTERS: Final = f"""
     WITH records AS (
         SELECT
             generation, topic, partition, "offset", reason, stage, flag_key, variation, unit_id, field,
-            epoch_us(record_time) AS time, true AS is_dead_letter
+            epoch_us(record_time) AS record_time,
+            epoch_us(coalesce(rejected_at, record_time)) AS time, true AS is_dead_letter
         FROM refused
         WHERE reason <> 'rerouted'
         UNION ALL BY NAME
         SELECT
             generation, topic, partition, "offset", reason, 'close' AS stage, flag_key, variation, unit_id, event_id,
-            checksum, value, epoch_us(event_time) AS time, coalesce(is_dead_letter, true) AS is_dead_letter
+            checksum, value, epoch_us(event_time) AS record_time, epoch_us(coalesce(rejected_at, event_time)) AS time,
+            coalesce(is_dead_letter, true) AS is_dead_letter
         FROM unjoined
         WHERE reason IN ('late', 'no_exposure')
     )
@@ -49,11 +51,12 @@ _OPEN_LETTERS: Final = "CREATE VIEW open_letters AS FROM letters WHERE is_dead_l
 
 _GROUPS: Final = """
     SELECT
-        reason, flag_key, variation, field, count(*), count(*) FILTER (time > $hour_ago), max(time) AS newest,
-        arg_max((generation, topic, partition, "offset"), time), min(time)
+        reason, flag_key, variation, field, count(*), count(*) FILTER (time > $hour_ago), max(time),
+        arg_max((generation, topic, partition, "offset"), (time, "offset")), min(time), topic
     FROM open_letters
     GROUP BY reason, flag_key, variation, field, topic
-    ORDER BY newest DESC, reason, flag_key, variation, field
+    -- As in `evidence dlq ls`, those that may need no person come last.
+    ORDER BY reason = 'late', reason = 'no_exposure', count(*) DESC, topic, reason, flag_key, variation, field
 """
 
 _MINUTES: Final = """
@@ -95,13 +98,17 @@ class DeadLetterCounter:
         return self._count_except(settled, now)
 
     def _count_except(self, settled: PositionSet, now: Instant) -> OpenDeadLetters:
+        # An import of dates that the lake already has is late by nature, and readouts count it.
+        is_imported = bool(self._storage.list(Folder.IMPORTS))
+
         def read(connection: duckdb.DuckDBPyConnection) -> OpenDeadLetters:
             create_letter_view(connection, listed=settled)
-            connection.execute(_OPEN_LETTERS)
+            connection.execute(_OPEN_LETTERS + (" AND reason <> 'late'" if is_imported else ""))
 
             groups = []
-            for *counts, newest, position, first in connection.execute(_GROUPS, {"hour_ago": now - HOUR}).fetchall():
-                counts += [to_datetime(newest), format_position(position), to_datetime(first)]
+            rows = connection.execute(_GROUPS, {"hour_ago": now - HOUR}).fetchall()
+            for *counts, newest, position, first, topic in rows:
+                counts += [to_datetime(newest), format_position(position), to_datetime(first), topic]
                 groups.append(DeadLetterCount(*counts))
 
             parameters = {"now": now, "minute": MINUTE, "since": now - max(_STEP_BY_SPAN)}

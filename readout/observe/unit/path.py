@@ -44,6 +44,9 @@ _SIMILAR_IDS: Final = """
     SELECT unit_id
     FROM units
     WHERE damerau_levenshtein(lower(unit_id), lower($unit)) <= 2
+        -- The distance counts bytes: 3 for a zero-width space, or for another form of an accent.
+        OR regexp_replace(strip_accents(unit_id), '\\p{Cf}', '', 'g')
+            = regexp_replace(strip_accents($unit), '\\p{Cf}', '', 'g')
         OR ends_with(unit_id, $unit)
         OR ends_with($unit, unit_id)
     ORDER BY damerau_levenshtein(unit_id, $unit), unit_id

@@ -1,7 +1,7 @@
 """The pages of incidents: the list, and one incident with what to do about it."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from contracts.durations import MINUTE, Duration, Instant
@@ -18,6 +18,9 @@ from signals.signal import Signal
 
 _MAX_LISTED: Final = 100
 
+_SETTLING_TIME: Final = 15 * MINUTE
+"""A chart that ends less than this before now goes on to now, since its newest events may not have been stored."""
+
 
 @dataclass(frozen=True, slots=True)
 class _Chart:
@@ -28,6 +31,8 @@ class _Chart:
     top: float
     interval: Duration = 0
     """How long each value holds before its point."""
+    incomplete_from: Instant | None = None
+    """From this time on, events may still be on their way to the lake."""
 
     def x(self, time: Instant) -> float:
         """Return the distance of a time from the left."""
@@ -88,14 +93,14 @@ def incident_page(
         now=now,
         about=explanation,
         note="" if explanation else about,
-        chart=_chart(explanation.get("rule"), signal),
+        chart=_chart(explanation.get("rule"), signal, now),
         trace_url=trace_url,
         words=words,
         incident_words=incident_words,
     )
 
 
-def _chart(rule: RuleBacktest | None, signal: Signal) -> _Chart | None:
+def _chart(rule: RuleBacktest | None, signal: Signal, now: Instant) -> _Chart | None:
     """Return a chart whose axes cover a rule's curves, its threshold and the signal; None if it has no curves."""
     if rule is None or rule["measure"] == "events" or not rule["curves"]:
         return None
@@ -104,4 +109,8 @@ def _chart(rule: RuleBacktest | None, signal: Signal) -> _Chart | None:
     values = [point["value"] or 0 for point in points]
     highest = max([1.5 * rule["limit"], *values])  # space above the threshold
     interval = (rule["interval_minutes"] or 0) * MINUTE
-    return _Chart(min(times) - interval, max(times), highest if highest > 0 else 1, interval)
+    chart = _Chart(min(times) - interval, max(times), highest if highest > 0 else 1, interval)
+    if not 0 <= now - chart.until + interval < _SETTLING_TIME:
+        return chart
+    newest = max((parse_time(point["at"]) for point in points if point["value"] is not None), default=chart.until)
+    return replace(chart, until=max(chart.until, now), incomplete_from=newest - interval)

@@ -40,6 +40,8 @@ class PageAge(NamedTuple):
     """Whether the last hour, in "Right now" or in the model's health, is newer than the rest of the page."""
     has_old_state: bool = False
     """Whether the page predates a signal, a release step or an edit of the flag file."""
+    newer_file: str | None = None
+    """A flag file on the server that is newer than the lake's version, which the page uses."""
 
 
 def render(template: str, root: str, **values: object) -> str:

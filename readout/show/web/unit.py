@@ -1,5 +1,7 @@
 """The page of one unit."""
 
+from datetime import UTC, datetime
+
 from readout.show import unit_words as words
 from readout.show.web.site import render
 from readout.unit_result import PathOfUnit
@@ -10,4 +12,5 @@ def unit_page(path: PathOfUnit, trace_url: str | None = None, *, is_preview: boo
 
     A preview does not know yet how the unit counts, and links to the page that does.
     """
-    return render("unit.html", "./", path=path, words=words, trace_url=trace_url, is_preview=is_preview)
+    now = datetime.now(UTC)
+    return render("unit.html", "./", path=path, words=words, trace_url=trace_url, is_preview=is_preview, now=now)
