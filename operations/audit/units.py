@@ -45,7 +45,7 @@ _QUERIES: Final = {
     "removed_units": "FROM removed_units",
     "facts": "FROM facts",
     "events": "SELECT * EXCLUDE (generation) FROM events",
-    "unjoined": "SELECT * EXCLUDE (generation) FROM unjoined",
+    "unjoined": "SELECT * EXCLUDE (generation, rejected_at) FROM unjoined",
 }
 _WINDOW_COLUMNS: Final = "flag_key, unit_id, variation, window_start, window_end, checkpoint"
 # A compacted file may also have events from before the scope, whose facts were not read.

@@ -1,5 +1,6 @@
 """The texts in the table of metrics, and about a metric's example traces."""
 
+import math
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Final
@@ -146,6 +147,11 @@ def units(total: int, value_share: float) -> str:
     """Return the number of units with a value, as in "900", or "850 of 900" if some units have none."""
     with_value = round(total * value_share)
     return f"{total:,}" if with_value == total else f"{with_value:,} of {total:,}"
+
+
+def closest_to_control(rows: Sequence[MetricRow]) -> MetricRow:
+    """Return the row of a metric whose number of digits also tells control from the other candidates."""
+    return min(rows, key=lambda row: abs(row.effect or math.inf))
 
 
 def own_control(row: MetricRow, first_row: MetricRow) -> str:

@@ -127,7 +127,7 @@ def _multi_candidate_table(readout: FullReadout, scale: MarginScale, bar_width: 
         basis = readout.values_per.get(first.name, "per unit")
         name = Text.assemble((metric_label(first), "bold"), (f", {basis}: {readout.control}", "dim"))
         control_units = metric_words.units(first.control_units, value_share=first.control_known)
-        table.add_row(name, format_value(first.control_value, first), control_units)
+        table.add_row(name, format_value(first.control_value, metric_words.closest_to_control(rows)), control_units)
         for row in rows:
             figures = format_value(row.value, row), metric_words.units(row.units, value_share=row.known)
             name = Text.assemble(f"  {row.variation} ", (metric_words.own_control(row, first), "dim"))

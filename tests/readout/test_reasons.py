@@ -74,8 +74,8 @@ BETTER = {"solved": 0.7}
         pytest.param(
             {"refunds": 0.2, **BETTER},
             {},
-            "Pause the rollout of candidate",
-            "Better on solved (+10.0 points), but worse on refunds (+10.0 points).",
+            "Your choice: candidate is better on solved (+10.0 points), but worse on refunds (+10.0 points)",
+            "XX",
             id="a guardrail is worse",
         ),
         pytest.param(
@@ -88,7 +88,7 @@ BETTER = {"solved": 0.7}
         pytest.param(
             BETTER,
             {"known": {"reopened": 0.5, "refunds": 0.5}},
-            "Pause the rollout of candidate",
+            "No verdict until the data for reopened and refunds is corrected",
             (
                 "50% of candidate's units have no value for reopened and refunds, against 0% of control's: "
                 "was the field renamed?"
@@ -126,7 +126,7 @@ def test_each_variation_has_its_own_advice():
         ("large", "expand"),
         ("larger", "continue"),
     ]
-    assert explanation.headline(found) == "Roll back fast"
+    assert explanation.headline(found) == "Roll back fast; large wins"
 
 
 def test_a_reason_shared_by_all_variations_is_stated_once():

@@ -83,7 +83,7 @@ def explain_trade_off(readout: FullReadout, candidate: str) -> Iterator[str]:
     ]
     yield sentence(f"{values[0]}, but {join_names(values[1:])}")
 
-    lines = [f"margin: {smallest_margin(row) or '…'} for the metric {row.name}" for row in prices]
+    lines = [f'"margin: {smallest_margin(row) or "…"}" for the metric {row.name}' for row in prices]
     yield f"To accept that price, write {join_names(lines)} in the flag file. Otherwise keep {readout.control}."
 
 

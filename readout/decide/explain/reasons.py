@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from readout.decide.explain.pauses import explain_trade_off, kind_of
+from readout.decide.explain.pauses import explain_trade_off, kind_of, pause_kind
 from readout.format import capitalize_first, change, plain, shortlist
 from readout.result import (
     GOOD_VERDICTS,
@@ -22,8 +22,9 @@ def reasons(readout: FullReadout) -> list[str]:
     """
     sentences = shared_reasons(readout)
     has_several_candidates = len(readout.next_steps) > 1
-    for name, step in readout.next_steps.items():
-        own_reasons = variation_reasons(readout, name) if step == readout.next_step else []
+    headlined_first = sorted(readout.next_steps, key=lambda name: kind_of(readout, name) != pause_kind(readout))
+    for name in headlined_first:
+        own_reasons = variation_reasons(readout, name) if readout.next_steps[name] == readout.next_step else []
         if own_reasons and has_several_candidates:
             own_reasons[0] = f"{name}: {own_reasons[0]}"
         sentences += own_reasons

@@ -71,7 +71,7 @@ def test_the_suggested_margin_accepts_the_price_and_the_page_says_that_it_lacks_
         assert "Otherwise keep control" in lead
         assert (page.locator("svg.worse .allowed").count(), page.is_visible("#newer-file")) == (0, False)
 
-        [margin] = re.findall(r"write (margin: \S+) for the metric cost", lead)
+        [margin] = re.findall(r'write "(margin: \S+)" for the metric cost', lead)
         file = tmp_path / "flags" / "test.yaml"
         file.write_text(file.read_text().replace("goal: decrease", f"goal: decrease, {margin}"))
         page.wait_for_selector("#newer-file:has-text('test.yaml is newer')", timeout=60_000)
