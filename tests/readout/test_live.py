@@ -155,7 +155,9 @@ def test_the_page_names_the_models_and_the_split_and_draws_no_unfinished_minute(
     for number in range(37):  # the tenth minute has one request of four
         play.expose(number * MINUTE / 4, f"u{number}", "control" if number % 4 else "candidate")
     html = page(play.read(close=False))
-    assert re.search(r"candidate</b> gpt-4.1<small>27% of the last hour&#39;s 37 requests, as of \d\d:\d\d, 25% planned", html)
+    assert re.search(
+        r"candidate</b> gpt-4.1<small>27% of the last hour&#39;s 37 requests, as of \d\d:\d\d, 25% planned", html
+    )
     chart = html[html.index("<figcaption>Requests") : html.index("<figcaption>Unanswered")]
     assert re.findall(r"00:0\d: (\d+)", chart) == ["6"] * 4 + ["2"] * 4
 

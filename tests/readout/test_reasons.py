@@ -75,7 +75,11 @@ BETTER = {"solved": 0.7}
             {"refunds": 0.2, **BETTER},
             {},
             "Your choice: candidate is better on solved (+10.0 points), but worse on refunds (+10.0 points)",
-            "XX",
+            (
+                "The gain is solved, at 70.0% against 60.0% (last per unit); the price is refunds, at 20.0% against "
+                '10.0% (last per unit). To accept that price, write "margin: 130%" for the metric refunds in the flag '
+                "file. Otherwise keep control."
+            ),
             id="a guardrail is worse",
         ),
         pytest.param(

@@ -88,4 +88,6 @@ def test_a_write_by_another_responder_is_verified_although_this_one_had_given_up
 
 def test_programs_get_the_statuses_of_earlier_releases():
     renamed = {state: state.status for state in RollbackState if state.status != state}
-    assert renamed == {"due": None, "reopened": None} | dict.fromkeys(["blocked", "declined", "given_up"], "needs_action")
+    assert renamed == {"due": None, "reopened": None} | dict.fromkeys(
+        ["blocked", "declined", "given_up"], "needs_action"
+    )

@@ -8,7 +8,7 @@ from typing import Final, Literal, get_args
 
 from contracts.text.formatting import count_of
 from readout.decide.explain.margins import smallest_margin
-from readout.format import change, format_value, join_names, plain, sentence, shortlist
+from readout.format import change, format_value, join_names, plain, shortlist
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, MetricRow, ReasonCode, ReasonRow, shown_difference
 
 PauseKind = Literal["trade_off", "doubt", "harm"]
@@ -77,11 +77,11 @@ def explain_trade_off(readout: FullReadout, candidate: str) -> Iterator[str]:
     """Yield the gain and the price with what each is per, and both ways on."""
     gain, prices = _gain_and_prices(readout, candidate)
     values = [
-        f"{plain(row.name)} is {format_value(row.value, row)} against {format_value(row.control_value, row)} "
+        f"{plain(row.name)}, at {format_value(row.value, row)} against {format_value(row.control_value, row)} "
         f"({readout.values_per.get(row.name, 'per unit')})"
         for row in filter(None, (gain, *prices))
     ]
-    yield sentence(f"{values[0]}, but {join_names(values[1:])}")
+    yield f"The gain is {values[0]}; the price is {join_names(values[1:])}."
 
     lines = [f'"margin: {smallest_margin(row) or "…"}" for the metric {row.name}' for row in prices]
     yield f"To accept that price, write {join_names(lines)} in the flag file. Otherwise keep {readout.control}."

@@ -67,7 +67,7 @@ def test_the_suggested_margin_accepts_the_price_and_the_page_says_that_it_lacks_
         computed(f"{address}test")
         page.goto(f"{address}test")
         lead = page.inner_text(".lead")
-        assert "(at least once per unit), but cost is $0.00122 against $0.00115 (sum per unit)" in lead
+        assert "(at least once per unit); the price is cost, at $0.00122 against $0.00115 (sum per unit)" in lead
         assert "Otherwise keep control" in lead
         assert (page.locator("svg.worse .allowed").count(), page.is_visible("#newer-file")) == (0, False)
 

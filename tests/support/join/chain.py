@@ -269,7 +269,7 @@ def micros(instant: Any) -> int:
 def published(closed: Closed) -> Rows:
     """Return the published tables of a close as rows; facts without the columns that depend on when closes ran."""
     facts = closed.facts.drop_columns(["partition", "checkpoint"])
-    records = (closed.events, closed.unjoined, closed.dead_letters)
+    records = (closed.events, closed.unjoined.drop_columns("rejected_at"), closed.dead_letters)
     assert all({*table["generation"].to_pylist()} <= {1} for table in records)
     return Rows(rows_of(facts), *(rows_of(table.drop_columns("generation")) for table in records))
 
