@@ -66,7 +66,9 @@ _MEASURES: Final = {
     "minutes": "min",
     "hours": "h",
     **{currency.lower(): currency for currency in ("USD", "EUR", "GBP")},
-    **{"$": "USD", "€": "EUR", "£": "GBP"},
+    "$": "USD",
+    "€": "EUR",
+    "£": "GBP",
 }
 _COMBINED_VALUES: Final = {"mean": "means", "sum": "totals", "max": "maxima", "min": "minima"}
 ROUTE_DIMENSIONS: Final[Mapping[str, str]] = {

@@ -88,7 +88,7 @@ class RollbackReports:
         if status == "changed":
             return
 
-        entry = "closed" if rollback.state.is_closed else status  # all final statuses share an entry
+        entry: str = "closed" if rollback.state.is_closed else status  # all final statuses share an entry
         if rollback.relapses:
             entry += f"-{rollback.relapses}"
         untold = {self._file_name(order, entry): status for order in new_ids if not self.recall(order, entry)}
