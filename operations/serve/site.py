@@ -172,7 +172,10 @@ class SiteContent:
         return await self.detail("dead letters", self._count_letters)
 
     def _count_letters(self) -> OpenDeadLetters:
-        through = min((partition.complete_through for partition in self.health().partitions), default=None)
+        """Count them, and say through when: by the workers' reports, or else by their checkpoints."""
+        manifests = (self.catalog.value and self.catalog.value.manifests) or ()
+        reported = [partition.complete_through for partition in self.health().partitions]
+        through = min(reported or [to_datetime(manifest.committed_at) for manifest in manifests], default=None)
         return msgspec.structs.replace(self._letters.count(Clock().now()), complete_through=through)
 
     async def pipeline_status(self) -> PipelineOverview:
