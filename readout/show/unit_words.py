@@ -163,4 +163,4 @@ def _details(record: RecordOfUnit) -> Iterator[str | None]:
         yield "confirmed" if record.confirmed else "not confirmed"
     else:
         values = record.values or {}
-        yield ", ".join(f"{name} {digits(value)}" for name, value in values.items()) or record.event
+        yield ", ".join(f"{name} {digits(value).replace(',', '')}" for name, value in values.items()) or record.event
