@@ -166,6 +166,7 @@ class SiteContent:
 
         A stale count gets a second to be refreshed, so that the first look after a replay usually shows its effect.
         """
+        await self.current_catalog()  # for `_count_letters`
         entry = self._details.get("dead letters")
         if entry and entry.staleness > max(self.live_s, _PAUSE_FACTOR * entry.attempt_s):
             await asyncio.wait([entry.refresh(self._threads["details"])], timeout=_RETRY_S)
