@@ -41,6 +41,7 @@ _ROBUSTNESS_CHECKS: Final = {
 }
 
 _DAY_S: Final = 86_400
+_NOTABLE_SHARE: Final = 0.2  # of the margin of error
 
 
 def verdict(readout: FullReadout, row: EffectRow) -> str:
@@ -81,10 +82,13 @@ def footnotes(readout: FullReadout) -> list[str]:
 
 
 def describe_weighting(readout: FullReadout) -> Iterator[str]:
-    """Give the figures that a spreadsheet would show for a test whose split has changed, if they differ."""
-    shown = {(row.name, row.variation): change(row) for row in readout.metrics}
+    """Give the figures that a spreadsheet would show for a test whose split has changed, if they differ notably."""
+    shown = {(row.name, row.variation): row for row in readout.metrics}
     for row in readout.unweighted:
-        if row.effect is not None and change(row) != shown[row.name, row.variation] and not is_guessed(readout):
+        weighted = shown[row.name, row.variation]
+        if row.effect is None or weighted.effect is None or weighted.low is None or is_guessed(readout):
+            continue
+        if abs(row.effect - weighted.effect) > _NOTABLE_SHARE * (weighted.effect - weighted.low):
             yield (
                 f"Over all {unit_name(readout.unit)} alike, {name_in_sentence(readout, row)} is "
                 f"{format_value(row.value, row)} against {format_value(row.control_value, row)} ({change(row)}), which "

@@ -34,7 +34,7 @@ def _main() -> None:
         _take_pictures("rollback", without_refresh, down_to="The whole comparison")
     else:
         text = page(readout(observe(ROOT / "build" / "demo" / "lake", _FLAG, datetime.now(UTC))))
-        _take_pictures("readout", text, down_to="The release so far")
+        _take_pictures("readout", text, down_to="Right now")
 
 
 def _take_pictures(name: str, text: str, down_to: str) -> None:
