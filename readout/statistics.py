@@ -12,6 +12,10 @@ from contracts.metrics.intervals import SummaryStats, sequential_boundary, squar
 SPLIT_LEVEL: Final = 0.01
 """Below this p-value, a split is a sample ratio mismatch: a Bayes factor above 100."""
 
+_NEAR_RATES: Final = 10
+ANY_RATES: Final = 2
+"""Concentrations for `split_p_value`. Each keeps the error rate; a lower one finds 12 against 0 sooner."""
+
 BALANCE_LEVEL: Final = 0.005
 
 _RUNG: Final = 0.25
@@ -239,7 +243,9 @@ def split_p_value(counts: Sequence[float], shares: Sequence[float], concentratio
     return math.exp(min(0.0, -log_bayes_factor))
 
 
-def proportions_differ(marked: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL) -> bool:
+def proportions_differ(
+    marked: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL, concentration: float = _NEAR_RATES
+) -> bool:
     """Return whether the share of units with some property differs significantly between variations.
 
     `marked` counts each variation's units with the property. If the shares are equal, a variation with 10% of all units
@@ -248,17 +254,19 @@ def proportions_differ(marked: Sequence[int], units: Sequence[int], level: float
     """
     if 2 * sum(marked) > sum(units):
         marked = [count - marked_count for count, marked_count in zip(units, marked, strict=True)]
-    return rates_differ(marked, units, level)
+    return rates_differ(marked, units, level, concentration)
 
 
-def rates_differ(counts: Sequence[float], units: Sequence[float], level: float = SPLIT_LEVEL) -> bool:
+def rates_differ(
+    counts: Sequence[float], units: Sequence[float], level: float = SPLIT_LEVEL, concentration: float = _NEAR_RATES
+) -> bool:
     """Return whether the counts are significantly out of proportion to the variations' units."""
     total = sum(units)
     if not total:
         return False
     observed = [count for count, unit_count in zip(counts, units, strict=True) if unit_count]
     shares = [count / total for count in units if count]
-    return split_p_value(observed, shares, concentration=10) < level
+    return split_p_value(observed, shares, concentration) < level
 
 
 def _fieller(control: float, control_error: float, candidate: float, candidate_error: float) -> tuple[float, float]:

@@ -49,6 +49,18 @@ def test_findings_that_control_has_as_often_are_stated_and_hold_nothing(tmp_path
     assert "Severe findings of unsafe answer: " in safety(result)
 
 
+@pytest.mark.parametrize(("control", "candidate", "proposal"), [(0, 16, "pause"), (0, 3, "expand"), (12, 16, "expand")])
+def test_a_few_findings_hold_a_winner_if_control_has_none(tmp_path, control, candidate, proposal):
+    play = Play(tmp_path)
+    left = {"control": control, "candidate": candidate}
+    for day, unit, variation, rate in better(play, count=1_200):
+        play.call(day, unit, variation, rate)
+        left[variation] -= 1
+        if left[variation] >= 0:
+            play.send("guardrails", day + MINUTE, unit, variation, **SEVERE, confirmed=True)
+    assert play.read().proposal == proposal
+
+
 def test_a_noisy_guardrail_does_not_hide_another(tmp_path):
     play = Play(tmp_path)
     for number, (day, unit, variation, rate) in enumerate(better(play, count=1_200)):

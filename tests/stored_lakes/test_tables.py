@@ -33,8 +33,8 @@ class ClockAt(Clock):
 def read_rows(folder, table_format, columns):
     """Return some columns of each table. Numbers stay numbers, since their last digits may differ."""
     rows = {}
-    with connect_to_tables(folder, table_format, columns) as tables:
-        for name, kinds in columns.items():
+    for name, kinds in columns.items():
+        with connect_to_tables(folder, table_format, [name]) as tables:
             selected = (quote_identifier(column) + ("" if kind == "DOUBLE" else "::TEXT") for column, kind in kinds)
             rows[name] = tables.sql(f"SELECT {', '.join(selected)} FROM {name} ORDER BY ALL").fetchall()
     return rows

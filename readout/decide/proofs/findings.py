@@ -6,7 +6,7 @@ from readout.decide.assessment import CandidateAssessment
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.format import plain, shortlist, unit_name
 from readout.observed import SevereFindings
-from readout.statistics import ConfidenceLevel, effect_of, mean_bounds, proportions_differ
+from readout.statistics import ANY_RATES, ConfidenceLevel, effect_of, mean_bounds, proportions_differ
 
 
 def find_excess_findings(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -39,9 +39,8 @@ def _is_excess(findings: SevereFindings, level: ConfidenceLevel) -> bool:
         return False
 
     marked = [round(summary.value * summary.count) for summary in (control, candidate)]
-    if candidate.value <= control.value or not proportions_differ(
-        marked, [control.count, candidate.count], level.alpha
-    ):
+    units = [control.count, candidate.count]
+    if candidate.value <= control.value or not proportions_differ(marked, units, level.alpha, ANY_RATES):
         return False
     standard_errors = level.critical_value(control.count + candidate.count)
     return effect_of(*mean_bounds(control_rate, candidate_rate, standard_errors)).absolute.low > 0

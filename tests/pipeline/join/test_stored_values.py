@@ -15,9 +15,12 @@ from tests.support.pipeline.lab import HOUR, NOON, Lab, arrived, contract, expos
 SECRET = "my diagnosis"
 NAMES = {"flagKey": "route", "unitId": "ada", "variation": "control"}
 GUARDRAIL = {"event": "check", "guardrail": "pii", "value": 0.5, "severity": "severe", "confirmed": True, **NAMES}
+CALL_WITH_MESSAGES = outcome("ada", 1, eventId="e", userRequestId="r", messages=[{"content": SECRET}]).replace(
+    b'"done"', b'"ai_model_call"'
+)
 RECORDS = {
     "text": ("outcome", outcome("ada", 1, comment=SECRET, cost=0.25, attributes={"plan": "pro"}, segments=["paid"])),
-    "object": ("outcome", outcome("ada", 1, eventId="e", userRequestId="r", messages=[{"content": SECRET}])),
+    "object": ("outcome", CALL_WITH_MESSAGES),
     "list": ("outcome", outcome("ada", 1, tags=[SECRET])),
     "attributes as text": ("outcome", outcome("ada", 1, attributes=json.dumps({"note": SECRET}))),
     "segments as an object": ("outcome", outcome("ada", 1, segments={"note": SECRET})),

@@ -4,6 +4,7 @@ import random
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
+from unittest.mock import patch
 
 from contracts.flags import Contract, load_contract
 from operations.demo.traffic import HarmName, LiveTraffic, PlantedHarm
@@ -23,6 +24,7 @@ TOPICS: Final = {"exposure": "exposures", "outcome": "outcomes", "guardrail": "g
 CONTRACT: Final[Contract] = load_contract(EXAMPLE, "support_answer_model_route.yaml")
 
 
+@patch("operations.demo.traffic.SYNTHETIC_PREFIX", "conv_")  # as in the manual's output; an ID decides the variation
 def written(root: Path, harm: HarmName | None = None, *, has_traces: bool = True) -> Path:
     """Write a lake whose last windows are still open, and return its directory."""
     live = LiveTraffic(random.Random(1), [CONTRACT], PlantedHarm(harm, HARM) if harm else None)  # noqa: S311  # made-up traffic
