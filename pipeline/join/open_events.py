@@ -44,7 +44,7 @@ class CloseInput:
     checkpoint: int
     """The number of the checkpoint that publishes the facts."""
     closed_through: Instant | None
-    """The watermark of the last close."""
+    """The watermark of the last close; None if only the flags' horizons make events late."""
     watermark: Instant
     allowed_lateness: Duration
     horizons: Mapping[str, "Horizon"]

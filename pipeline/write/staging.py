@@ -167,7 +167,8 @@ class StagedCheckpoint:
         inputs = CloseInput(
             partition=base.partition,
             checkpoint=self._stamp.seq,
-            closed_through=base.closed_through,
+            # Imports come in any order of time, so only what was decided for their own flag makes their events late.
+            closed_through=None if base.is_local else base.closed_through,
             watermark=watermark if base.closed_through is None else max(watermark, base.closed_through),
             allowed_lateness=allowed_lateness,
             horizons=self._horizons,

@@ -124,6 +124,12 @@ def test_a_ramped_test_gives_the_figures_of_a_spreadsheet(tmp_path):
 
 @pytest.mark.nightly
 def test_a_second_import_of_the_same_dates_has_no_dead_letters(tmp_path):
-    imported(tmp_path).imports("other.csv", *tickets(ticket=lambda n, _: f"other {n}"), flag="other")
+    user = imported(tmp_path)
+    user.imports("other.csv", *tickets(ticket=lambda n, _: f"other {n}"), flag="other")
+    assert user.query("SELECT flag_key, count(*) FROM facts GROUP BY ALL") == [("other", 400), ("test", 2_000)]
+    assert user.query("FROM unjoined") == []
+
+    user.imports("more.csv", *tickets(ticket=lambda n, _: f"more {n}"), flag="other")  # late, but they count
+    assert sum(user.readout("other").units.values()) == 800
     with served(tmp_path / "lake") as address:
         assert "No dead letters" in get(f"{address}dead-letters/").text
