@@ -98,8 +98,8 @@ class DeadLetterCounter:
         return self._count_except(settled, now)
 
     def _count_except(self, settled: PositionSet, now: Instant) -> OpenDeadLetters:
-        # An import of dates that the lake already has is late by nature, and readouts count it.
-        is_imported = bool(self._storage.list(Folder.IMPORTS))
+        # An import of dates that its flag already has is late by nature, and readouts count it.
+        is_imported = all(manifest.is_local for manifest in newest_manifests(self._storage))
 
         def read(connection: duckdb.DuckDBPyConnection) -> OpenDeadLetters:
             create_letter_view(connection, listed=settled)

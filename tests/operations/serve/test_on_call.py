@@ -51,6 +51,15 @@ def test_dead_letters_are_dated_by_their_rejection_and_the_largest_fault_comes_f
         until(lambda: "Counted through" in get(f"{address}dead-letters/").text, 90, "the lake's progress")
 
 
+def test_a_late_record_from_kafka_is_counted_in_a_lake_that_has_an_import(tmp_path):
+    lab = lab_on_disk(tmp_path)
+    for hour in (72, 1):
+        lab.publish("exposures", exposure(f"at {hour}", hour))
+        lab.checkpoint(lab.reader(), close=True, everything=True)
+    LocalStorage(tmp_path).replace(f"{Folder.IMPORTS}/000000.json", b"{}")
+    assert [group.reason for group in DeadLetterCounter(str(tmp_path)).count(lab.now).groups] == ["late"]
+
+
 def test_the_newest_part_of_an_incidents_chart_is_marked_as_incomplete(incident, tmp_path):
     [grouped] = incidents_of([incident])
     about = explain_incident(tmp_path, grouped, incident)
