@@ -10,6 +10,7 @@ in memory.
 import hashlib
 import json
 import logging
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
@@ -49,6 +50,9 @@ _MAX_GAP: Final = 10 * MINUTE
 
 _LOOK_PATIENCE: Final = 5 * MINUTE
 """How long a due evaluation may take before it holds back its flag's progress. The first one reads days of events."""
+
+_UNIT_LABEL: Final = re.compile(r"measured_in=(None|'[^']*')")
+"""The part of a metric's `repr` that changes no value, and so restarts no test."""
 
 _READ_EVENTS: Final = "read the events for comparisons with control"
 
@@ -226,7 +230,7 @@ class ComparisonEvaluator:
             )
             if not is_same_test:
                 state = SavedState(look)
-            elif saved.question != record.question:
+            elif _UNIT_LABEL.sub("", saved.question) != _UNIT_LABEL.sub("", record.question):
                 state = SavedState(saved.state.through)
             else:
                 state = saved.state

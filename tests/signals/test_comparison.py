@@ -249,6 +249,19 @@ def test_evidence_of_earlier_days_survives_a_restart_but_not_a_new_route(tmp_pat
     assert len(workers.evaluate(85)) == signals
 
 
+@pytest.mark.parametrize(("edit", "signals"), [("measuredIn: EUR", 1), ("default: 0", 0)])
+def test_a_rule_keeps_its_evidence_if_its_metric_only_gets_a_unit(tmp_path, edit, signals):
+    workers = Workers(tmp_path, names_flag=True)
+    workers.serve(12, 200, 42)
+    assert workers.evaluate(13) == workers.evaluate(38) == []
+
+    workers.restart()
+    workers.contract = lab.contract(workers.text.replace("field: resolved", f"field: resolved, {edit}"))
+    assert workers.evaluate(83) == []
+    workers.serve(84, 200, 42)
+    assert len(workers.evaluate(85)) == signals
+
+
 @pytest.mark.parametrize("denied", ["read", "replace"])
 def test_evidence_outlasts_a_lake_that_denies_its_file(tmp_path, monkeypatch, denied):
     workers = Workers(tmp_path, names_flag=True)
