@@ -767,8 +767,9 @@ def _unit_from_field_name(field: str | None) -> str | None:
     """Return the unit of measurement with which the name of a field ends."""
     if call_field(field) == COST_FIELD:  # our client sets it, from list prices in US dollars
         return "USD"
-    name = (call_field(field) or field or "").rstrip(")] ")  # a column's title may be "Cost ($)"
-    last_word = re.split(r"[_. (\[-]|(?<=[a-z])(?=[A-Z])", name)[-1]
+    name = call_field(field) or field or ""
+    in_brackets = re.search(r"(?!\b\(s\))[(\[]([^(\[]+)[)\]]$", name)  # as in "Cost ($)", but "Error(s)" is a plural
+    last_word = in_brackets[1] if in_brackets else re.split(r"[_.-]|(?<=[a-z])(?=[A-Z])", name)[-1]
     return _MEASURES.get(last_word.lower())
 
 
