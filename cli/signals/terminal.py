@@ -16,7 +16,7 @@ from contracts.text.formatting import amount, count_of
 from contracts.text.one_line import safe_text
 from contracts.times import format_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
-from readout.format import trace_address
+from readout.format import moment, trace_address
 from readout.show import incident_words
 from readout.show import signal_words as words
 from readout.show.signal_words import Json
@@ -50,7 +50,7 @@ def render_incidents(statuses: Sequence[IncidentStatus], now: Instant) -> Render
             f": {safe_text(incident.main_signal.summary)}\n",
             (safe_text(signals), "dim"),
         )
-        since = words.moment(format_time(incident.time))
+        since = moment(to_datetime(incident.time), to_datetime(now))
         table.add_row(
             Text(incident.id[:8], style), since, Text(incident_words.describe_status(status, now), style), what_happened
         )

@@ -75,7 +75,7 @@ def _signal_alerts(readout: BaseReadout) -> Iterator[Text]:
 
 def _heading(readout: BaseReadout, paragraph: str) -> Iterator[Text]:
     """Yield the flag's name, the headline, the next step with its paragraph, and any commands to run next."""
-    yield Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}")
+    yield Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout, readout.now)}")
     if readout.refreshed_at:
         yield Text(live_words.describe_age(readout), "dim")
     title, step, harm = headline(readout), step_headline(readout), ongoing_harm(readout)

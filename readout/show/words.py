@@ -65,7 +65,7 @@ def extent(readout: BaseReadout, now: datetime | None = None) -> str:
     last = day(readout.until, now)
     entered = f"on {first}" if first == last else f"{first} to {last}"
     if readout.data_until and readout.data_until.date() > readout.until.date():
-        return f"{units}, first exposed {entered}; data through {day(readout.data_until)}"
+        return f"{units}, first exposed {entered}; data through {day(readout.data_until, now)}"
     return f"{units}, {entered}"
 
 

@@ -4,12 +4,14 @@ from statistics import NormalDist
 
 import pytest
 from msgspec.structs import replace
+from rich.console import Console
 
 from contracts.metrics.intervals import SummaryStats
 from readout.decide.plan import IntervalDesign, units_to_show
 from readout.decide.readout import readout
 from readout.format import day
 from readout.show import metric_words, undecided_words, words
+from readout.show.terminal import render_readout
 from readout.statistics import ErrorBudget
 from tests.support.readout.observations import observation
 from tests.support.readout.releases import COST, SOLVED, Play, at, row, said, split
@@ -20,6 +22,15 @@ def with_row(name, **figures):
     changed = replace(row(result, name), **figures)
     steps = {"next_step": "continue", "next_steps": {"candidate": "continue"}}
     return replace(result, metrics=[changed], **steps), changed
+
+
+def test_the_terminal_gives_the_year_of_a_test_from_another_year():
+    result = readout(observation({"candidate": {}}))
+    year = result.until.year
+    for now, has_year in ((result.until, False), (result.until.replace(year=year + 1), True)):
+        parts = Console(width=200).render(render_readout(replace(result, as_of=now), 200))
+        header = "".join(part.text for part in parts).strip().splitlines()[0]
+        assert (str(year) in header) == has_year
 
 
 def test_the_confidence_levels_are_named():
@@ -58,6 +69,15 @@ def test_a_worst_case_is_the_end_of_the_interval_or_is_explained(contrast, worst
     assert undecided.could_be == worst_case
     explanation = "ends at 57.4%; the worst case also allows for dilution"
     assert [explanation in note for note in undecided_words.worst_cases(result)] == [True] * notes
+
+
+@pytest.mark.parametrize(("could_lose", "worst_case"), [(0.5, "1,200 ms"), (8_000, "over 8,000 ms")])
+def test_a_worst_case_beyond_ten_times_control_has_no_exact_figure(could_lose, worst_case):
+    figures = {"control_value": 800, "effect": 50, "low": -100, "high": 200, "could_lose": could_lose}
+    p95 = {"kind": "quantile", "quantile": 0.95, "goal": "decrease", "measured_in": "ms", "role": "guardrail"}
+    result, _ = with_row("cost", verdict="open", **p95, **figures)
+    [undecided] = undecided_words.undecided_metrics(result)
+    assert undecided.could_be == worst_case
 
 
 @pytest.mark.slow

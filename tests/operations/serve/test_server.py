@@ -451,3 +451,4 @@ def test_an_export_that_was_stopped_heads_the_page_of_the_pipeline(tmp_path: Pat
         until(lambda: json.loads(get(address + "api/pipeline").text)["exports"])
         header = get(address + "pipeline/").text.split("</header>")[0]
     assert ("The export has stopped</h1>" in header, "start it again" in header) == (True, True)
+    assert "evidence export tables --to /tables --every 5m" in header
