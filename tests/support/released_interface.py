@@ -32,6 +32,7 @@ BY_DATA: Final = frozenset(
         "rates",
         "totals",
         "units",
+        "values_per",
         "variations",
     }
 )
