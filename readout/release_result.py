@@ -60,7 +60,7 @@ class ProposedStep(Struct, frozen=True):
 ProblemCode = Literal[
     "unapproved", "rollback_failing", "overdue", "stalled", "halted", "traffic", "withdrawn", "stop_missing"
 ]
-"""See the table of problems in docs/responder.md."""
+"""See the table of problems in docs/rolling-back.md#problems."""
 
 
 class ReleaseProblem(Struct, frozen=True):

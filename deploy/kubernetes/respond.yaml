@@ -3,7 +3,7 @@ kind: Deployment
 metadata:
   name: evidence-respond
 spec:
-  replicas: 1 # several replicas may run; see docs/responder.md
+  replicas: 1 # several replicas may run; see docs/rolling-back.md#guarantees
   strategy: {type: Recreate}
   selector:
     matchLabels: &labels
