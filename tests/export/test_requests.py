@@ -60,7 +60,7 @@ def test_a_request_has_the_model_to_group_by_and_marks_that_are_never_null(play,
     assert ask(exported, f"SELECT {columns} FROM requests ORDER BY unit_id") == [  # noqa: S608
         ("gpt-4.1", "usable", False, False, False, False, 1, 1000, 0.5, 5),
         ("gpt-4.1", "cancelled", False, True, False, False, 1, 1000, 0.5, 5),
-        ("mini", "usable", False, False, False, True, 1, 1000, 0.5, 5),
+        ("mini", "usable", False, False, True, True, 1, 1000, 0.5, 5),
         ("gpt-4.1", "failed", True, False, False, False, 1, 1000, 0.5, 5),
         ("gpt-4o", "usable", False, False, True, False, 2, 2000, 1, 10),
         ("gpt-4.1", "usable", False, False, False, True, 1, 1000, 0.5, 5),

@@ -5,7 +5,9 @@ from dataclasses import replace
 
 import pytest
 
+from contracts.durations import HOUR
 from contracts.flags import load_contract
+from contracts.times import format_time
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.observe.saved import read_saved, text_to_save
@@ -122,14 +124,18 @@ def test_a_dismissed_record_is_missing_until_it_is_waived(play):
 
 def test_filters_choose_the_records_and_a_dry_run_changes_nothing(play):
     last = f"outcomes/0/{len(play.lab.logs['outcomes']) - 1}"
+    play.lab.now += HOUR
+    reject(play, play.candidates[:30])
+    play.work()
+    between_rejections = format_time(play.lab.now - HOUR // 2)
     counts = {
         ("--reason", "unknown_variation"): 1,
         ("--flag", "other"): 0,
-        ("--field", "timestamp"): 60,
+        ("--field", "timestamp"): 90,
         ("--at", last): 1,
         ("--like", last): 1,
-        ("--since", at(1.1).isoformat()): 30,
-        ("--until", at(1.1).isoformat()): 31,
+        ("--since", between_rejections): 30,
+        ("--until", between_rejections): 61,
     }
     for options, count in counts.items():
         assert dlq(play.root, "waive", "--dry-run", *options).splitlines()[-1].startswith(f"{count} dead letter")
