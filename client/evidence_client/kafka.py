@@ -348,6 +348,8 @@ class SenderLoop:
         if refusal := self._refusal:
             self._drop(self._take_back(), "delivery_failed", refusal.str())
             self._refusal = None
+        while self._purged:  # their reports came after `_take_back` had stopped waiting
+            self._queue.appendleft(self._purged.pop()[1])
         self._make_room()
         self._ledger.report()
         return True

@@ -199,10 +199,17 @@ def test_a_partition_without_a_leader_does_not_block_the_others(monkeypatch: pyt
     monkeypatch.setattr("evidence_client.kafka.STUCK_S", 0)
     with mock_brokers(["exposures", "outcomes"], [], 0, without_leader=["exposures"]) as bootstrap:
         publisher = KafkaPublisher({"bootstrap.servers": bootstrap}, max_messages=20)
-        for number in range(1, 41):
+
+        def has_room_after_a_healthy_event() -> bool:
+            """Only an event that gets through shows that the others are stuck."""
+            acknowledged = publisher.counts().acknowledged
+            assert publisher.publish(message(acknowledged))
+            until(lambda: publisher.counts().acknowledged > acknowledged)
+            return publisher.counts().queued < 19
+
+        for _ in range(40):
             assert publisher.publish(Message("exposure", b"stuck", b"{}"))
-            assert publisher.publish(message(number))
-            until(lambda: publisher.counts().acknowledged == number and publisher.counts().queued < 19)  # noqa: B023
+            until(has_room_after_a_healthy_event)
         assert set(publisher.counts().dropped) == {"queue_full"}
         assert publisher.close(0) > 10
 

@@ -42,6 +42,7 @@ VARYING: Final = (
     (r"(?<=^More: evidence signals )[0-9a-f]{8}$", "<id>"),
     (r"\d+ Parquet files, [\d.]+ MB", "<n> Parquet files, <n> MB"),
     (r"\b\d{1,2} (January|February|March|April|May|June|July|August|September|October|November|December)\b", "<day>"),
+    (r"<day> 20\d\d\b", "<day>"),  # a date of another year
     (r", \d+\.\d s$", ", <n> s"),
     (r"(?:[ \d]\d [A-Z][a-z]{2}| {6}) \d\d:\d\d:\d\d", "<time>"),
     (r"(^\d{4}-\d\d-\d\d( +([01]\.\d+|NULL))+$\n?)+", "<shares by day>"),  # they depend on the hour of the demo's run
