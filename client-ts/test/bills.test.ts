@@ -207,7 +207,9 @@ test("a failed call is listed once, and a run of over 1,000 calls keeps its tota
   };
   assert.throws(() => evidence.run(assignment, handler));
   assert.equal(published.exposures[0]?.errorType, "TypeError");
-  assert.deepEqual(published.outcomes[0]?.["evidence.calls"], [
+  const listed = published.outcomes[0]?.["evidence.calls"] as { latencyMs?: number }[];
+  for (const call of listed) delete call.latencyMs; // a call has one only if it has taken a millisecond
+  assert.deepEqual(listed, [
     { model: "small", helper: true, ending: "failed", errorType: "RangeError" },
     { model: "large", ending: "failed", errorType: "TypeError" },
   ]);
