@@ -235,7 +235,8 @@ class Metric:
         number = find_number(values, self.field)
         if number is None and find_number(values, UNREADABLE_PREFIX + self.field) is None:
             return self.default
-        return None if self.reads_cost and (number or 0) < 0 else number
+        is_negative_cost = self.reads_cost and number is not None and number < 0
+        return None if is_negative_cost else number
 
     @property
     def reads_cost(self) -> bool:

@@ -169,8 +169,10 @@ class KnownHours:
 
         def checksum_on(day: int, version: str) -> int:
             """When retention deletes a model's first answer, the next answer changes no later day."""
-            times = self.rules[version].planned_since.values()
-            return of_version[version] + sum(min(max((day + 1) * DAY - time, 0), DAY) for time in times)
+            end_of_day = (day + 1) * DAY
+            ages = (max(end_of_day - time, 0) for time in self.rules[version].planned_since.values())
+            known_parts_of_day = (min(age, DAY) for age in ages)
+            return of_version[version] + sum(known_parts_of_day)
 
         return {
             day: Input(sum({checksum_on(day, version) for encoded in lists for version in of_list[encoded]}))

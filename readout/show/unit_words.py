@@ -163,4 +163,5 @@ def _details(record: RecordOfUnit) -> Iterator[str | None]:
         yield "confirmed" if record.confirmed else "not confirmed"
     else:
         values = record.values or {}
-        yield ", ".join(f"{name} {digits(value).replace(',', '')}" for name, value in values.items()) or record.event
+        without_separators = {name: digits(value).replace(",", "") for name, value in values.items()}
+        yield ", ".join(f"{name} {number}" for name, number in without_separators.items()) or record.event

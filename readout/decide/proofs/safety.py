@@ -130,7 +130,8 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
         yield assessment.objection(Cause.RULE_FIRED, stops_rollout=True)
 
     # A warning about latency or cost says nothing against the comparison. It holds only the step `finish`.
-    warnings = [each for each in signals if each.severity != "severe" and not (each.unusual or each.is_severe_issue)]
+    other_signals = [signal for signal in signals if not signal.unusual and not signal.is_severe_issue]
+    warnings = [signal for signal in other_signals if signal.severity != "severe"]
     # The proof of data quality reports the warnings about lost values. All other warnings are about telemetry.
     if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):
         yield assessment.objection(Cause.TELEMETRY)
