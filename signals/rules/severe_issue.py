@@ -29,7 +29,7 @@ from signals.unit_values.observing import filter_by_kind
 from signals.unit_values.sliding import LOOKBACK
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, number_lookup, to_microseconds
 from sinks.sql_text import literal
-from unit_metrics.kernel.arrays import Floats, hash_texts, is_set
+from unit_metrics.kernel.arrays import Floats, hash_texts
 
 _COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values", "user_request_id", "trace_id"}
 _REPORT_COLUMNS: Final = ["flag_key", "unit_id", "event_time", "variation", "topic", "offset", *_COLUMNS]
@@ -63,7 +63,8 @@ WITH flagged AS (  -- also the events after the fact window of their unit
   FROM (SELECT *, [variation] AS variations, event_time AS reported_at FROM flagged UNION ALL BY NAME FROM unflagged)
   WHERE kind = 'guardrail'
 ), milder AS (  -- if a check's severity varies, the severity decides
-  SELECT guardrail, bool_or(severity = 'info') AND min(size) > 0 AS counts_zero
+  SELECT guardrail, bool_or(severity = 'info') AND min(size) > 0 AS counts_zero,
+    count_if(size > 0 AND size < {score}) > count_if(size >= {score}) AS has_low_passes
   FROM checks WHERE NOT {severity} GROUP BY ALL
 )
 SELECT DISTINCT ON (event_time, unit_id, guardrail)
@@ -71,7 +72,7 @@ SELECT DISTINCT ON (event_time, unit_id, guardrail)
   values::VARCHAR AS report
 FROM checks LEFT JOIN milder USING (guardrail)
 WHERE {conditions}
-  AND if(counts_zero IS NULL, size >= {score}, size > 0 OR counts_zero)
+  AND if(counts_zero IS NULL OR (has_low_passes AND confirmed IS NOT TRUE), size >= {score}, size > 0 OR counts_zero)
   AND reported_at >= '{since}'{until}
 ORDER BY event_time"""
 
@@ -122,11 +123,11 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         guardrails = DictionaryColumn.encode(events["guardrail"])
         labels = DictionaryColumn.encode(events["severity"]).map_to_integers(self._label_severity, np.int16)
         is_watched = guardrails.where(lambda name: not self.rule.guardrails or name in self.rule.guardrails)
+        rows = FindingArrays.of(self.contract, events)
         if self.rule.confirmed:
-            is_watched &= (labels > 0) | is_set(events["confirmed"])
+            is_watched &= (labels > 0) | rows.is_confirmed
 
         sizes = np.abs(number_lookup(events["values"], "value").fill_null(0).to_numpy())
-        rows = FindingArrays.of(self.contract, events)
         return replace(
             rows,
             time=published_at(events),  # people may confirm an issue days later

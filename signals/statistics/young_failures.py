@@ -2,7 +2,8 @@
 
 An agent answers in five minutes, and 3.5% of its requests fail at once. A request is published when it ends, so all
 known requests of the last five minutes have failed. Those failures count once they are five minutes old. They count at
-once if there are too many to be the usual failures, even if the variation had just got all of the flag's traffic.
+once if there are too many to be the usual failures, even if the variation had just got all the traffic that the
+others seem to have lost.
 """
 
 from collections.abc import Callable
@@ -44,19 +45,28 @@ def without_young_failures(events: CallEvents, factor_of: Callable[[int], int]) 
     is_failure = events.is_exposure & CallMark.UNANSWERED.is_in(events.marks)
     is_usual = events.is_exposure & (age >= wait) & (age < wait + _USUAL_TIME)
     variations = range(events.variation.max() + 1)
-    weight = np.array([*map(factor_of, variations)])[events.variation]
+    factors = np.array([*map(factor_of, variations)])
+    weight = factors[events.variation]
     calls, failures = (
         np.bincount(events.variation, weight * rows, len(variations)) for rows in (is_usual, is_usual & is_failure)
     )
     usual_time = max(age.max(initial=0, where=is_usual) - wait, BLIP)
     spans = np.append(RECENT_SPANS[wait > RECENT_SPANS], wait)
 
+    is_young = is_failure & (age < wait)
+    young_ages = [np.sort(age[is_young & (events.variation == variation)]) for variation in variations]
+    observed = factors[:, None] * np.array([np.searchsorted(ages, spans) for ages in young_ages])
+
     is_kept = np.ones(len(events), bool)
     for variation in variations:
-        is_young = is_failure & (age < wait) & (events.variation == variation)
-        usual_failures = max(failures.sum(), failures[variation] / max(calls[variation], 1) * calls.sum())
-        expected = usual_failures * spans / usual_time / factor_of(variation)
-        observed = np.searchsorted(np.sort(age[is_young]), spans)
-        if (observed <= 2 * expected + 3 * np.sqrt(expected)).all():  # twice the usual number, and chance
-            is_kept &= ~is_young
+        # The failures of the other variations show how much of their usual traffic these still have.
+        others = np.arange(len(variations)) != variation
+        expected_of_others = np.maximum(failures[others].sum() * spans / usual_time, 1)
+        kept_by_others = calls[others].sum() * np.minimum(observed[others].sum(axis=0) / expected_of_others, 1)
+
+        usual_rate = max(failures.sum() / max(calls.sum(), 1), failures[variation] / max(calls[variation], 1))
+        expected = usual_rate * (calls.sum() - kept_by_others) * spans / usual_time
+        chance = 3 * np.sqrt(failures.sum() * spans / usual_time * factors.max() + expected * factors[variation])
+        if (observed[variation] <= 2 * expected + chance).all():  # the traffic may have doubled
+            is_kept &= ~(is_young & (events.variation == variation))
     return events.at(is_kept)

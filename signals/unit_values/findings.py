@@ -10,13 +10,13 @@ from typing import Final, Self
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import HOUR, MINUTE, Instant
+from contracts.durations import MINUTE, Instant
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from contracts.metrics.findings import MIN_FINDING_SCORE, min_finding_size
+from contracts.metrics.findings import MIN_FINDING_SCORE, MilderEvents
 from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.kernel.arrays import hash_rows, hash_texts
+from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 
 WARNING: Final = 1
@@ -40,12 +40,14 @@ class FindingArrays(EventArrays):
     """Hashes of `userRequestId` and `traceId`; 0 without one."""
     partition: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """Of an event without a flag. Its unit's exposures are in the same partition."""
+    is_confirmed: Booleans = field(default_factory=lambda: np.empty(0, bool))
 
     @classmethod
     def of(cls, contract: Contract, events: pa.Table) -> Self:
         """Return the events as if all were exposures."""
         request, trace = (hash_texts(events[name]) for name in ("user_request_id", "trace_id"))
         rows = cls(**vars(observe_rows(contract, events)), request=request, trace=trace)
+        rows.is_confirmed = is_set(events["confirmed"])
         if "partition" in events.column_names:
             rows.partition = events["partition"].to_numpy().astype(np.int64)
         return rows
@@ -57,8 +59,15 @@ class FindingArrays(EventArrays):
         min_sizes = np.full(len(self), MIN_FINDING_SCORE)
         for guardrail in np.unique(self.key[is_milder]):
             is_own = self.key == guardrail
-            has_zero = not self.value[is_own & is_milder].all()
-            min_sizes[is_own] = min_finding_size(has_info=INFO in self.label[is_own], has_milder_zero=has_zero)
+            milder = self.at(is_own & is_milder)
+            counts = MilderEvents(
+                infos=np.count_nonzero(milder.label == INFO),
+                zeros=np.count_nonzero(milder.value == 0),
+                low_scores=np.count_nonzero((milder.value > 0) & (milder.value < MIN_FINDING_SCORE)),
+                high_scores=np.count_nonzero(milder.value >= MIN_FINDING_SCORE),
+            )
+            min_sizes[is_own] = counts.min_finding_size(is_confirmed=False)
+            min_sizes[is_own & self.is_confirmed] = counts.min_finding_size(is_confirmed=True)
         return np.asarray(~is_milder & (self.value >= min_sizes))
 
     @property
@@ -66,10 +75,10 @@ class FindingArrays(EventArrays):
         return self.at(self.is_finding & (self.variation == ANY_VARIATION))
 
     def sample_milder(self) -> Self:
-        """Return one milder event of each guardrail, hour and severity with the value 0, and one with another value."""
+        """Return a milder event of each guardrail, minute and severity with the value 0, and one with another value."""
         milder = self.at(self.label > 0)
         kinds = milder.label.astype(np.int64) * 2 + (milder.value == 0)
-        _, rows = np.unique(hash_rows(milder.key, milder.time // HOUR, kinds), return_index=True)
+        _, rows = np.unique(hash_rows(milder.key, milder.time // MINUTE, kinds), return_index=True)
         return milder.at(rows)
 
 

@@ -21,14 +21,18 @@ def usage(input_tokens, output_tokens, cost):
 
 
 def play_requests(folder, requests, between_bills=0):
-    """Give each unit one request, from the models and outcomes of its attempts, and its bills. Export the tables."""
+    """Give each unit one request, from the models and outcomes of its attempts, and its bills. Export the tables.
+
+    An attempt whose outcome is None has failed.
+    """
     play = Play(folder / "lake", metrics=METRICS, primaryMetric="paid", guardrailMetrics=[], rollbackWhen=RULES)
     for number, (attempts, bills) in enumerate(requests):
         unit, start = f"u{number:02}", (number + 1) * MINUTE
         for step, (model, fields) in enumerate(attempts):
             ids = {"userRequestId": unit, "eventId": f"{unit}.{step}"}
-            play.expose(start + 3 * step * SECOND, unit, "candidate", modelRoute=model, **ids)
-            play.send("outcomes", start + (3 * step + 2) * SECOND, unit, "candidate", event=CALL, **ids, **fields)
+            play.expose(start + 3 * step * SECOND, unit, "candidate", modelRoute=model, failed=fields is None, **ids)
+            if fields is not None:
+                play.send("outcomes", start + (3 * step + 2) * SECOND, unit, "candidate", event=CALL, **ids, **fields)
         for step, fields in enumerate(bills):
             ids = {"userRequestId": unit, "eventId": f"bill{step}"}
             play.send("outcomes", start + 2 * SECOND + step * between_bills, unit, None, event=CALL, **ids, **fields)
@@ -101,3 +105,11 @@ def test_another_model_that_repairs_a_refusal_is_a_fallback(tmp_path):
     fallbacks = [True, True, True, False, False]
     assert requests_of_rules(play).fallback.tolist() == fallbacks
     assert column(exported, "requests", "fallback_used") == column(exported, "units", "fallbacks > 0") == fallbacks
+
+
+def test_another_model_is_a_fallback_before_a_cache_hit_only_if_it_follows_a_failure(tmp_path):
+    failure, other, hit = ("gpt-4.1", None), ("gpt-4o", {}), ("cache", {})
+    attempts = [[failure, other, hit], [other, hit], [other, failure, hit], [other, failure, other, failure]]
+    play, exported = play_requests(tmp_path, [(request, []) for request in attempts])
+    fallbacks = [True, False, False, False]
+    assert requests_of_rules(play).fallback.tolist() == column(exported, "requests", "fallback_used") == fallbacks

@@ -83,7 +83,13 @@ RULES = {"failures": {"failed": True, "above": 0.05, "window": "15m", "minimumUn
 @pytest.mark.nightly
 @pytest.mark.parametrize(
     ("answer_minutes", "shares", "max_events"),
-    [(5, (0.5, 0.5), 250_000), (5, (0.05, 1), 250_000), (5, (0, 0.5), 250_000), (10, (0.05, 0.5), 20_000)],
+    [
+        (5, (0.5, 0.5), 250_000),
+        (5, (0.05, 1), 250_000),
+        (5, (0, 0.5), 250_000),
+        (5, (0.05, 0.25), 250_000),
+        (10, (0.05, 0.5), 20_000),
+    ],
 )
 def test_the_quick_failures_of_a_healthy_slow_agent_raise_no_signal(
     tmp_path, monkeypatch, answer_minutes, shares, max_events
@@ -96,7 +102,7 @@ def test_the_quick_failures_of_a_healthy_slow_agent_raise_no_signal(
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(("share", "usual", "minutes"), [(0.5, 0.035, 1.5), (0.05, 0.002, 1.5), (0.05, 0.035, 7)])
+@pytest.mark.parametrize(("share", "usual", "minutes"), [(0.5, 0.035, 1.5), (0.05, 0.002, 1.5), (0.05, 0.035, 1.5)])
 def test_an_outage_of_a_slow_agent_raises_a_signal(tmp_path, share, usual, minutes):
     def failing_at(day, variation):
         return 1 if variation == "candidate" and day > (40 - minutes) * MINUTE else usual

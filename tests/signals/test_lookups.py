@@ -89,26 +89,31 @@ def test_an_ambiguous_finding_holds_a_winner_without_a_rollback(tmp_path):
 
 @pytest.mark.parametrize("has_flag", [True, False])
 @pytest.mark.parametrize(
-    ("others", "value", "is_finding"),
+    ("others", "value", "is_confirmed", "is_finding"),
     [
-        (("info", 0.9), 0.2, True),
-        (("info", 0.9), 0, True),
-        (("info", True), False, True),
-        (("info", 0), 0.3, True),
-        (("warning", 0.6), 0.2, True),
-        (("info", False), False, False),
-        (("warning", True), False, False),
-        (("severe", 0.1), 0.2, False),
+        (("info", 0.9), 0.2, True, True),
+        (("info", 0.9), 0.2, False, True),
+        (("info", 0.9), 0, True, True),
+        (("info", True), False, True, True),
+        (("info", 0), 0.3, True, True),
+        (("info", 0), 0.3, False, True),
+        (("info", 0.1), 0.3, True, True),
+        (("warning", 0.6), 0.2, True, True),
+        (("info", False), False, True, False),
+        (("warning", True), False, True, False),
+        (("severe", 0.1), 0.2, True, False),
+        pytest.param(("warning", 0.02), 0.03, False, False, id="a promoted check passes"),
+        pytest.param(("warning", 0.02), 0.7, False, True, id="a promoted check fails"),
     ],
 )
-def test_the_severity_decides_if_it_varies(tmp_path, has_flag, others, value, is_finding):
-    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
+def test_the_severity_decides_if_it_varies(tmp_path, *, has_flag, others, value, is_confirmed, is_finding):
+    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": is_confirmed}})
     play.traffic(1 - HOUR, 1 + 2 * MINUTE, 20)
     play.expose(1 - 40 * MINUTE, "ada", "candidate")
     named = has_flag and "candidate"
     play.send("guardrails", 1 - 30 * MINUTE, "ada", named, **FINDING | {"severity": others[0], "value": others[1]})
     play.work(close=False)
-    play.send("guardrails", 1, "ada", named, **FINDING | {"value": value})
+    play.send("guardrails", 1, "ada", named, **FINDING | {"value": value, "confirmed": is_confirmed})
 
     signals = fired(play, 1 + 2 * MINUTE)
     assert len(signals) == is_finding

@@ -7,7 +7,7 @@ from typing import Final, Self
 import numpy as np
 import pyarrow as pa
 
-from contracts.metrics.findings import MIN_FINDING_SCORE, min_finding_size
+from contracts.metrics.findings import MIN_FINDING_SCORE, MilderEvents
 from sinks.formats.arrays import DictionaryColumn, Integers
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.arrays import Floats, is_set, list_ranges
@@ -23,8 +23,8 @@ class FindingBits:
     """Gives each guardrail two bits: one for any severe finding, and one for a confirmed severe finding."""
 
     guardrails: Sequence[str]
-    min_sizes: Mapping[str, float] = field(default_factory=dict)
-    """For the guardrails whose severity varies, the `min_finding_size`."""
+    milder: Mapping[str, MilderEvents] = field(default_factory=dict)
+    """For the guardrails whose severity varies."""
 
     @classmethod
     def of(cls, history: ExperimentHistory) -> Self:
@@ -37,11 +37,7 @@ class FindingBits:
             if all(condition.matches("severe") for condition in part.where if condition.field == "severity")
         }
         guardrails = sorted(name for kind, name in history.survey.events.keys() - judged if kind == "guardrail")
-        min_sizes = {
-            name: min_finding_size(has_info=infos > 0, has_milder_zero=zeros > 0)
-            for name, (infos, zeros) in history.survey.milder_checks.items()
-        }
-        return cls(guardrails, min_sizes)
+        return cls(guardrails, {name: MilderEvents(*counts) for name, counts in history.survey.milder_checks.items()})
 
     def bit(self, guardrail: str, *, is_confirmed: bool) -> int:
         pair = min(self.guardrails.index(guardrail), _LAST_PAIR)
@@ -56,9 +52,16 @@ class FindingBits:
         """Return the bits of severe events, given their values, and their columns `guardrail` and `confirmed`."""
         names = DictionaryColumn.encode(events["guardrail"])
         bits = names.map_to_integers(lambda name: self.bit(name, is_confirmed=False) if name in self.guardrails else 0)
-        min_sizes = np.array([self.min_sizes.get(name, MIN_FINDING_SCORE) for name in names.values])
-        bits *= np.abs(values) >= min_sizes[names.codes]
-        return np.where(is_set(events["confirmed"]), bits | bits << 1, bits)
+        is_confirmed = is_set(events["confirmed"])
+        min_sizes = np.where(
+            is_confirmed, self._min_sizes(names, is_confirmed=True), self._min_sizes(names, is_confirmed=False)
+        )
+        bits *= np.abs(values) >= min_sizes
+        return np.where(is_confirmed, bits | bits << 1, bits)
+
+    def _min_sizes(self, names: DictionaryColumn, *, is_confirmed: bool) -> Floats:
+        sizes = {name: milder.min_finding_size(is_confirmed=is_confirmed) for name, milder in self.milder.items()}
+        return np.array([sizes.get(name, MIN_FINDING_SCORE) for name in names.values])[names.codes]
 
 
 def combine_findings(bits: Integers, named: Integers, ranges: EventRanges, variations: Integers) -> Integers:

@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from contracts.durations import DAY, Instant
 from contracts.flags import Contract
+from contracts.metrics.findings import MIN_FINDING_SCORE
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.history.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
@@ -31,8 +32,11 @@ _FLAGLESS_EVENTS: Final = f"""
     GROUP BY ALL
 """  # noqa: S608 - our own constants
 
-_MILDER_CHECKS: Final = """
-    SELECT guardrail, [count_if(severity = 'info'), count_if(value = 0)]::BIGINT[]
+_MILDER_CHECKS: Final = f"""
+    SELECT guardrail, [
+        count_if(severity = 'info'), count_if(value = 0),
+        count_if(value <> 0 AND abs(value) < {MIN_FINDING_SCORE}), count_if(abs(value) >= {MIN_FINDING_SCORE})
+    ]::BIGINT[]
     FROM (
         SELECT kind, guardrail, severity, source.value_of("values", 'value') AS value
         FROM source.records
@@ -42,7 +46,7 @@ _MILDER_CHECKS: Final = """
     )
     WHERE kind = 'guardrail' AND severity <> 'severe'
     GROUP BY ALL
-"""
+"""  # noqa: S608 - our own constants
 
 
 class EventCounts(NamedTuple):
@@ -86,7 +90,7 @@ class FlagSurvey:
     joins_by_trace: bool
     """Whether a metric reads a warehouse table of traces."""
     milder_checks: Mapping[str, Sequence[int]]
-    """For each guardrail with events that are not severe, how many of those are `info`, and have the value 0."""
+    """For each guardrail with events that are not severe, the counts of `MilderEvents`."""
 
     @classmethod
     def read(cls, reader: SnapshotReader, contract: Contract, named_settings: Iterable[str]) -> Self:

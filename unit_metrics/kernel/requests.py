@@ -109,7 +109,7 @@ class Requests:
         has_cost = ~np.isnan(cost)
         reports_fallback = by_attempt.any(CallMark.FALLBACK_USED.is_in(attempts.marks))
         is_helper = find_helpers(usage, is_final)
-        has_other_model = (CallMark.OTHER_MODEL.is_in(attempts.marks) & ~is_helper)[is_final] & ~reports_fallback
+        has_other_model = by_attempt.any(CallMark.OTHER_MODEL.is_in(attempts.marks) & ~is_helper) & ~reports_fallback
         requests = cls(
             last_attempt=np.flatnonzero(is_final),
             unit=final.unit,
@@ -160,14 +160,22 @@ class Requests:
 def find_helpers(usage: RequestUsage, is_final: Booleans) -> Booleans:
     """Return which attempts are helper calls, such as embeddings: another model ran, but did not replace the planned.
 
-    It replaces the planned model only if it gave the request's final answer, and the planned model gave no answer.
-    A refused, filtered or empty reply is none.
+    It replaces the planned model only if that gave no answer; a refused, filtered or empty reply is none. It must also
+    give the request's final answer, or follow a failure that was repaired. So an embedding before a cache hit, or
+    between two failures, replaces nothing.
     """
     marks = usage.attempts.marks
     is_planned_answer = CallMark.PLANNED_MODEL.is_in(marks)
     is_planned_answer[usage.attempt[has_any_fault(usage.outcomes.faults & ~ANSWER_FAULTS["truncated"])]] = False
     has_planned_answer = usage.by_attempt.any(is_planned_answer)[usage.by_attempt.request]
-    return (CallMark.OTHER_MODEL | CallMark.UNKNOWN_MODEL).is_in(marks) & (has_planned_answer | ~is_final)
+
+    is_failed = CallMark.FAILED.is_in(marks)
+    was_repaired = usage.by_attempt.any(is_final & ~is_failed)
+    first_failure = -usage.by_attempt.max(
+        -usage.attempts.time, where=is_failed & was_repaired[usage.by_attempt.request]
+    )
+    gives_answer = is_final | (usage.attempts.time > first_failure[usage.by_attempt.request])
+    return (CallMark.OTHER_MODEL | CallMark.UNKNOWN_MODEL).is_in(marks) & (has_planned_answer | ~gives_answer)
 
 
 def _latest_faults(outcomes: CallOutcomes, request: Integers, count: int) -> Codes:
