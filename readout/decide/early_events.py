@@ -11,6 +11,7 @@ from contracts.metrics.traits import NEARLY_ALL_SHARE
 from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
 from readout.observed import MetricStats
 from readout.result import GOOD_VERDICTS
+from readout.statistics import proportions_differ
 from unit_metrics.history.silences import MIN_EXPECTED_HITS
 
 
@@ -19,6 +20,7 @@ def has_early_events(metric: Metric | RatioMetric, stats: MetricStats, criteria:
 
     A variation cannot affect what happened before it ran, so harm in these events contradicts their times. Purchases
     from before a test are alike in both variations, and hold nothing, even if they far outnumber the later ones.
+    If more of the candidate's units have such events, they may hide harm too.
     """
     counted = sum(sample.units_with_rows for sample in stats.provisional or stats.overall)
     for number, part in enumerate(metric.parts):
@@ -31,7 +33,14 @@ def has_early_events(metric: Metric | RatioMetric, stats: MetricStats, criteria:
         if comparison.has_enough and looks_worse(comparison, per_unit):
             return True
 
-        early = sum(sample.units_with_rows for sample in pair)
+        with_early, units = [sample.units_with_rows for sample in pair], [sample.units for sample in pair]
+        has_more = (
+            pair.candidate.units_with_rows * pair.control.units > pair.control.units_with_rows * pair.candidate.units
+        )
+        if has_more and proportions_differ(with_early, units):
+            return True
+
+        early = sum(with_early)
         is_harmless = counted >= MIN_EXPECTED_HITS and comparison.finding in GOOD_VERDICTS
         if early >= max(MIN_EXPECTED_HITS, NEARLY_ALL_SHARE * (early + counted)) and not is_harmless:
             return True

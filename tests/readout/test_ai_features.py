@@ -236,3 +236,23 @@ def test_a_candidate_fails_if_only_its_router_ran_and_never_its_new_model(start,
     result = play.read()
     assert result.next_step == "continue"
     assert "No exposure of candidate shows that o3 ran" in calls(result)
+
+
+@pytest.mark.parametrize(
+    ("variations", "seconds", "expands"),
+    [
+        pytest.param({"control"}, 25, True, id="control's quick failures on a slow clock"),
+        pytest.param({"control", "candidate"}, 25, True, id="both"),
+        pytest.param({"candidate"}, 25, False, id="the candidate's"),
+        pytest.param({"control"}, 600, False, id="an earlier request without an exposure"),
+    ],
+)
+def test_outcomes_just_before_the_first_exposure_hold_only_a_candidate_that_has_more(
+    start, variations, seconds, expands
+):
+    play = start()
+    for number, (day, unit, variation, _, rate) in enumerate(better(play, 600)):
+        if variation in variations and number % 3 == 0:
+            play.send("outcomes", day - seconds * SECOND, unit, variation, event="done", solved=False)
+        play.call(day, unit, variation, rate)
+    assert (play.read().next_step == "expand") == expands
