@@ -66,7 +66,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
     model: Annotated[str | None, _data_option("The model that answered.")] = None,
     failed: Annotated[str | None, _data_option("Whether the call failed, or its status or error.")] = None,
     request: Annotated[
-        str | None, _data_option("The user's request, if a row is one of its agent steps or retries.")
+        str | None, _data_option("The user's request, if a row is one of its model calls or retries.")
     ] = None,
     metric: Annotated[
         list[str] | None,

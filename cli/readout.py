@@ -38,7 +38,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
         ),
     ] = None,
 ) -> None:
-    """Show the next step of a release, such as expand, continue, pause or roll back, and the evidence for it."""
+    """Recommend whether to expand, continue, pause or roll back a release, and show the evidence."""
     from readout.decide.readout import readout as compute  # noqa: PLC0415 - loads DuckDB
     from readout.observe.saved import text_to_save  # noqa: PLC0415
 

@@ -85,7 +85,7 @@ def respond(  # noqa: PLR0913 - the options of the command
             help="How often to check the readouts. Default: 1m, or less often if they are slow.",
         ),
     ] = None,
-    readouts: Annotated[bool, typer.Option(help="Also notify when a readout's next step changes.")] = True,
+    readouts: Annotated[bool, typer.Option(help="Also notify when a readout's recommendation changes.")] = True,
     retires: Annotated[
         bool, typer.Option("--retire", help="Declare that no responder is expected any more, and exit.")
     ] = False,
