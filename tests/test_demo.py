@@ -119,7 +119,8 @@ def test_the_upgrade_queries_and_the_python_api_work(demo: tuple[Terminal, str])
     terminal, _ = demo
     terminal.type("export EVIDENCE_LAKE=build/demo/lake")
     rows = {}
-    for file, query in re.findall(r"^\| `(\w+)\.parquet` \| `(FROM .+)` \|$", docs("upgrading"), re.MULTILINE):
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    for file, query in re.findall(r"^\| `(\w+)\.parquet` \| `(FROM .+)` \|$", changelog, re.MULTILINE):
         own = query.replace("'answer_test'", "(SELECT any_value(experiment_key) FROM results)")
         own = own.replace("answer", "support_answer_model_route")
         rows[file] = terminal.type(f'evidence query --csv "FROM ({own}) SELECT count(*)" 2>/dev/null').split()[-1]

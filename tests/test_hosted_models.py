@@ -12,12 +12,13 @@ from tests.support.pages import ROOT, Terminal, blocks, docs, exchanges, rehears
 pytestmark = pytest.mark.slow
 
 EXAMPLE = ROOT / "examples" / "real_models"
+CHAPTER = "Models that you host"
 
 
 def test_the_edits_of_the_guide_fit_the_file_of_its_first_command(tmp_path):
-    rehearse(Terminal(tmp_path), exchanges("", docs("hosted-models")))
+    rehearse(Terminal(tmp_path), exchanges(CHAPTER, docs("recipes")))
     content = yaml.safe_load((tmp_path / "flags" / "answer.yaml").read_text())
-    names, rule = (yaml.safe_load(block.text) for block in blocks("", "yaml", docs("hosted-models")))
+    names, rule = (yaml.safe_load(block.text) for block in blocks(CHAPTER, "yaml", docs("recipes")))
 
     content["flag"] |= names
     content["experiment"]["rollbackWhen"] |= rule

@@ -32,7 +32,7 @@ def readme(checkout: Path) -> str:
 
 @pytest.fixture
 def reference() -> str:
-    return docs("python-calls", "python-flags", "python-client")
+    return docs("python-calls", "python-client")
 
 
 @pytest.fixture
