@@ -1,6 +1,6 @@
 """Reduces a flag's events to what `Requests` needs, for readers that keep events in memory.
 
-A readout cannot. It finds duplicates, flag evaluations and other models in its own passes over the lake.
+Readouts have too many events for that, and find duplicates, flag evaluations and other models in passes over the lake.
 """
 
 from dataclasses import dataclass, replace
@@ -52,7 +52,7 @@ CALL_COLUMNS: Final = ATTEMPT_COLUMNS | COPY_COLUMNS | {"unit_id", "variation", 
 
 @dataclass
 class CallEvents(Attempts, CallOutcomes):
-    """Exposures and outcomes in one table, with duplicates and flag evaluations. A row uses its kind's columns."""
+    """Exposures and outcomes in one table, including duplicates and flag evaluations. Each kind has its own columns."""
 
     is_exposure: Booleans
     name: Codes
@@ -107,7 +107,7 @@ class CallEvents(Attempts, CallOutcomes):
         return self.at(~self.is_bill | is_own)
 
     def attempts(self, since: Instant = 0) -> tuple[Integers, Attempts]:
-        """Return the attempts from a time on, and their rows. Earlier exposures still show what a variation runs."""
+        """Return the rows and attempts from `since` on. Earlier exposures are used to recognise routes and models."""
         rows = np.flatnonzero(self.is_exposure & self.is_needed)
         time = self.time[rows]
         variation = self.variation[rows]
@@ -155,7 +155,7 @@ class CallEvents(Attempts, CallOutcomes):
         return self._without_duplicates(rows[call_start >= since - ALLOWED_EARLINESS])
 
     def _first_step_time(self, since: Instant) -> Instant:
-        """Return when the first request began that is known by its ID to have an attempt at or after `since`."""
+        """Return the earliest start of the requests whose ID occurs in an attempt at or after `since`."""
         continued = self.request_key[self.is_exposure & self.is_part_of_request & (self.time >= since)]
         if not len(continued):
             return since
@@ -180,7 +180,7 @@ def select_bills(unit_events: pa.Table, call_event: str) -> pa.Table:
 
 
 def _arrival_times(events: pa.Table, time: Integers) -> Integers:
-    """Return when events were published, if that is known. A backfill, which comes much later, counts at its time."""
+    """Return when each event was published. If that is unknown or over an hour late, return its event time."""
     if "record_time" not in events.column_names:
         return time
     delay = to_microseconds(pc.coalesce(events["record_time"], events["event_time"])) - time

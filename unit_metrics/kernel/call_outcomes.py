@@ -1,8 +1,8 @@
-"""The outcomes with the latency, cost and faults of calls, and the attempt that each of them belongs to.
+"""Reads the outcomes that have a call's latency, cost and faults, and pairs each outcome with its attempt.
 
-The flag file names that outcome. Some services report latency or cost on another outcome, so each field is read from
-the most preferred outcomes that have it at all. For example, `latencyMs` of `task_done` counts only if no
-`ai_model_call` has that field.
+The flag file names the call outcome, but some services report latency or cost on another outcome. So each field is read
+from the outcomes with the highest `OutcomePreference` that have the field. For example, `latencyMs` of `task_done`
+counts only if no `ai_model_call` has that field.
 """
 
 from collections.abc import Mapping
@@ -42,7 +42,7 @@ REPORTS_FAULTS: Final = 1 << len(FAULT_FIELDS)
 """The bit in `faults` of an outcome that has any of these fields, even if it is false."""
 
 MAX_DURATION: Final = HOUR
-"""No attempt is taken to last longer."""
+"""The longest duration that an attempt is assumed to have."""
 
 TIMED_COLUMNS: Final = frozenset({"event", "event_id", "user_request_id", "values"})
 """The columns of outcomes that `TimedOutcomes` are made from, besides their time, unit and variation."""
@@ -51,13 +51,13 @@ _CLIENT_SUFFIX: Final = ".call"
 
 
 class OutcomePreference(IntEnum):
-    """How surely an outcome describes a call."""
+    """Ranks outcomes as the source of a call's fields. The highest rank wins."""
 
     NONE = 0
     OTHER_NAME = 1
-    """It has a latency or cost. Its faults never count, since it may be about a search that was `empty`."""
+    """Any other outcome with a latency or cost. Its faults are ignored: `empty` may describe a search."""
     DEFAULT_NAME = 2
-    """The clients' outcome, although the flag file names another outcome, which may lack the faults."""
+    """`ai_model_call`, if the flag file names another call outcome. That other outcome may lack the faults."""
     READ_BY_METRIC = 3
     CALL_EVENT = 4
 
@@ -68,7 +68,7 @@ class TimedOutcomes(EventRows):
 
     call_id: Integers
     is_from_client: Booleans
-    """Whether the ID has the clients' suffix, so that the outcome belongs to no attempt with another ID."""
+    """Whether the ID ends in `.call`. Such an outcome is paired only by its ID, unless it is a bill."""
     request_key: Integers
     """The request that the outcome names, or `NO_KEY`."""
     latency: Floats
@@ -97,7 +97,7 @@ class TimedOutcomes(EventRows):
         return np.equal(self.variation, ANY_VARIATION)
 
     def find_calls(self, attempts: Attempts, attempt: Integers) -> Integers:
-        """Return `BillMatcher.find_calls`, given the row of each outcome's attempt."""
+        """Return a number that each outcome shares with the bills that repeat it, given each outcome's attempt row."""
         request = hash_rows(attempts.unit[attempt], attempts.request_key[attempt])
         return BillMatcher(request, self.time, self.is_bill).find_calls(self.tokens, self.cost, self.has_many_calls)
 
@@ -173,8 +173,8 @@ class CallOutcomes(TimedOutcomes):
     def settle_bills(self, attempts: Attempts, attempt: Integers) -> Self:
         """Return these outcomes with each call's usage only once, given the row of each outcome's attempt.
 
-        A bill that repeats a call only completes that call's outcome, in which a usage of 0 may stand for a missing
-        price. No bill replaces an attempt's latency or faults, and the faults of a further call are not the answer's.
+        If a bill repeats a call, it only fills in usage that the call's outcome lacks or reports as 0. A bill never
+        replaces an attempt's latency or faults. The faults in the bill of a side call are ignored.
         """
         if not self.is_bill.any():
             return self
@@ -195,12 +195,12 @@ class CallOutcomes(TimedOutcomes):
         return replace(self, **settled, latency=latency, faults=np.nan_to_num(faults).astype(np.int8))
 
     def is_preferred(self, has_field: Booleans) -> Booleans:
-        """Return which outcomes are the source of a field, given which outcomes have that field. All bills are."""
+        """Return the outcomes to read a field from: all bills, and the best rank among the outcomes with the field."""
         highest = (self.preference * (has_field & ~self.is_bill)).max(initial=0)
         return np.asarray((self.preference == highest) | self.is_bill)
 
     def preferred_values(self, values: Floats) -> Floats:
-        """Return a column, with NaN where it does not come from its field's source."""
+        """Return a field's values, with NaN in the outcomes that are not preferred for that field."""
         return np.where(self.is_preferred(~np.isnan(values)), values, np.nan)
 
 
@@ -283,7 +283,7 @@ def durations(latency: Floats) -> Integers:
 
 
 def _drop_last_bytes(texts: pa.StringArray, counts: Integers) -> pa.StringArray:
-    """Shorten each text. Further offsets divide it into its start and its end, and every second piece is kept."""
+    """Drop `counts` bytes from the end of each text, by splitting the text in two and keeping the first piece."""
     _, offset_buffer, data = texts.buffers()
     offsets = np.frombuffer(offset_buffer, np.int32, len(texts) + 1, 4 * texts.offset).repeat(2)[1:]
     offsets[1::2] -= counts
@@ -300,9 +300,9 @@ def _hash_requests(events: TimedOutcomes | Attempts, *, with_variation: bool) ->
 def _find_nearest(
     outcomes: TimedOutcomes, owner: Integers, attempts: Attempts, attempt_owner: Integers, *, is_timely: bool
 ) -> Integers:
-    """Return for each outcome its owner's attempt that began closest to its time minus its latency, or -1.
+    """Return for each outcome the attempt with the same owner that began closest to the call's start, or -1.
 
-    If `is_timely`, the attempt must be of the preceding hour.
+    The start is the outcome's time minus its latency. With `is_timely`, only attempts of the preceding hour qualify.
     """
     start = outcomes.time - durations(outcomes.latency)
     order = attempts.order_by(attempt_owner)

@@ -1,4 +1,4 @@
-"""What exposures say about their calls: which request a call belongs to, and whether it was answered or fell back."""
+"""Reads attempts from exposures: the request of each attempt, and whether it was answered or fell back."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -28,7 +28,7 @@ CACHE: Final = "cache"
 """The model that the clients report for a cache hit."""
 
 PART_BITS: Final = 32
-"""The last bits of a request key. The parts of a split request differ only in them, so outcomes still find these."""
+"""A split request's parts differ only in this many last bits of their key. Pairing with outcomes ignores these bits."""
 
 
 class CallMark(IntFlag):
@@ -131,7 +131,7 @@ def named_requests(request_ids: Integers) -> Integers:
 
 
 def keys_of_parts(keys: Integers, part: Integers) -> Integers:
-    """Return the keys with which the attempts of each `part` of a request are a request of their own."""
+    """Return new request keys that make each `part` of a request a separate request."""
     changed_bits = (1 << PART_BITS) - 1 - IS_REQUEST_ID
     return keys & ~changed_bits | hash_rows(keys, part) & changed_bits
 
@@ -154,13 +154,13 @@ def read_reported_marks(events: pa.Table) -> Codes:
 
 
 def read_marks(events: pa.Table, model_marks: Codes) -> Codes:
-    """Add the results of `classify_model` to the reported marks. A call with an incident does not show its model."""
+    """Add the results of `classify_model` to the reported marks, except for failed, cancelled or fallback calls."""
     reported = read_reported_marks(events)
     return np.where(CallMark.INCIDENT.is_in(reported), reported, reported | model_marks)
 
 
 def encode_models(events: pa.Table) -> tuple[DictionaryColumn, DictionaryColumn]:
-    """Return the model and settings for `classify_model`. Settings without models are None, to leave few routes."""
+    """Return the columns for `classify_model`. Settings that list no models become None, to save classifications."""
     model, settings = (DictionaryColumn.encode(events[name]) for name in ("model_route", "settings"))
     return model, settings.map_to_values(lambda text: text if text and STEP_MODELS in text else None)
 
@@ -204,9 +204,9 @@ def classify_model(
 
 
 def mark_other_models(marks: Codes, time: Integers, planned_since: Integers) -> Codes:
-    """Mark an unknown model as another model, once its variation's planned model has answered.
+    """Mark an unknown model as `OTHER_MODEL` if its variation's planned model has answered before.
 
-    No pattern covers every alias of a model, so an unfamiliar name alone is no fallback.
+    Until then, the unknown name may be an alias of the planned model, so it does not count as a fallback.
     """
     is_other = CallMark.UNKNOWN_MODEL.is_in(marks) & (time >= planned_since)
     return np.where(is_other, marks | CallMark.OTHER_MODEL.value, marks)

@@ -1,11 +1,11 @@
 """Matches corrections with their originals, before duplicates are dropped. `lake/corrections.sql` does so in SQL.
 
-A unit's outcomes with one name and ID have one *subject*. Those with its lowest version are *originals*, and the others
-are *corrections*. A correction replaces the latest original up to its own time, and counts at that original's time.
+A unit's outcomes with the same name and ID share a *subject*. The outcomes with the lowest version are *originals*, and
+the others are *corrections*. A correction replaces the latest original up to its own time, and takes that time.
 
-A number in `event_id` may name a concert, and an outcome may have no ID, so a subject can have different originals. A
-correction then needs the time of exactly one of them; a number may also have only one original. Otherwise the
-correction is *unmatched*, and does not count.
+A subject can have different originals if its ID is absent, or is a number in `event_id`, such as a concert's. A
+correction then matches the one original with the same time. With a number, it also matches if there is only one
+original. Otherwise the correction is *unmatched*, and does not count.
 """
 
 from collections.abc import Callable
@@ -23,16 +23,16 @@ from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set, mi
 from unit_metrics.kernel.duplicates import HashTexts, rank_versions
 
 _HAS_ID: Final = 1
-"""The last bit of a subject."""
+"""The last bit of a subject, which is set if its outcomes have an ID."""
 _RANK_OF_ONE, RANK_OF_TIMES = rank_versions(np.array([1, MIN_TIME_VERSION]))
 
 
 class Corrected(NamedTuple):
-    """What each outcome counts as."""
+    """The result of `Versions.correct`, with an element for each outcome."""
 
     copy: Integers
     time: Integers
-    """A correction has both from its original; an unmatched correction from the nearest original."""
+    """A correction takes `copy` and `time` from its original, or from the nearest original if it is unmatched."""
     is_correction: Booleans
     is_replaced: Booleans
     is_unmatched: Booleans
@@ -46,7 +46,7 @@ class Versions(NamedTuple):
     """Outcomes with their copies and corrections."""
 
     subject: Integers
-    """From `hash_subjects`; 0 for a row that takes no part."""
+    """From `hash_subjects`; 0 for a row that can neither correct nor be corrected."""
     version: Integers
     """From `rank_versions`."""
     copy: Integers
@@ -82,7 +82,7 @@ def hash_subjects(
 
 
 def has_own_time(read_marker: Callable[[str], Floats]) -> Booleans:
-    """Return which outcomes are changes from the relay, which take no part."""
+    """Return which outcomes keep their own time, such as changes of a database row. They are no corrections."""
     return np.asarray(np.logical_or.reduce([~np.isnan(read_marker(marker)) for marker in OWN_TIME_MARKERS]))
 
 
@@ -137,7 +137,7 @@ def _find_corrections(version: Integers, subject: Integers, subject_and_time: In
 
 
 def _find_earliest_copies(rows: Versions, originals: Integers, within: Duration) -> Integers:
-    """Return at the row of each original the row of its event's earliest copy."""
+    """Return an array that maps each original's row to the row of its earliest copy."""
     order = originals[np.lexsort([rows.time[originals], rows.copy[originals], rows.subject[originals]])]
     follows_gap = np.diff(rows.time[order], prepend=0) >= within
     starts_event = is_run_start(rows.subject[order], rows.copy[order]) | follows_gap

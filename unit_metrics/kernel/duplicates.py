@@ -1,12 +1,12 @@
-"""States which rows are copies of one event, and which copy counts. The join and all readers use this module.
+"""Defines which rows are copies of one event, and which copy counts. The join and all readers use this module.
 
 **Copies** have the same flag, unit, kind, name and ID. So all events of a request may share one ID, if their names
 differ. Without an ID, copies have the same time and checksum.
 
 **The copy that counts** has the highest version, and then the earliest time, the lowest checksum and the lowest offset.
-Only a version without a flag counts as it was last published, since a database row can change twice in a millisecond.
+Among equal versions without a flag, the last one published counts, since a database row can change twice in 1 ms.
 
-Queries use the same rule as SQL. `tests/one_meaning/test_identity.py` compares both forms on generated events.
+This module has the rule for arrays and as SQL. `tests/one_meaning/test_identity.py` compares both on generated events.
 """
 
 from collections.abc import Callable
@@ -41,7 +41,7 @@ PLAIN_CHECKSUM_SQL: Final = f"""xor(
     checksum::BIGINT & {2**32 - 1},
     ((partition + 1)::HUGEINT * {_PARTITION_MIXER} + ("offset" + 1)::HUGEINT * {_OFFSET_MIXER}) & {2**32 - 1}
 )"""
-"""Takes `hash_positions` out of a checksum. Equal records then have equal results, unless a worker has copied them."""
+"""Removes `hash_positions` from a checksum, so that equal records get equal values, unless a worker has copied them."""
 
 _OFFSET_BITS: Final = 48
 """More bits than any offset has."""
@@ -75,7 +75,7 @@ class Copies(NamedTuple):
         return type(self)(*(take_rows(column, rows) for column in self))
 
     def find_duplicates(self, within: Duration | Integers = NEVER) -> Booleans:
-        """Return all rows but the copy of each event that counts.
+        """Mark every copy except the copy that counts.
 
         An ID may be used again: two consecutive copies that are at least `within` µs apart are separate events.
         """
@@ -114,7 +114,7 @@ def hash_copies(events: pa.Table | pa.RecordBatch, hash_ids: HashTexts = hash_te
 
 
 def hash_positions(partition: Integers, offset: Integers) -> npt.NDArray[np.int32]:
-    """Return what changes the checksum of an event without an ID and a timestamp. It is not 0 for a first record."""
+    """Return the hash that is mixed into the checksum of an event without ID and timestamp. It is not 0 at offset 0."""
     return ((partition + 1) * _PARTITION_MIXER + (offset + 1) * _OFFSET_MIXER).astype(np.int32)
 
 

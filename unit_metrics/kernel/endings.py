@@ -1,16 +1,16 @@
 """Finds the *final* attempt of each request, which says whether the request was answered.
 
-That is its last attempt, unless attempts overlap. Only a later attempt repairs a failure, and a hedge that loses its
-race decides nothing:
+That is its last attempt, unless attempts overlap. A failure is repaired only by an attempt that begins after it has
+ended. A *hedge*, which is a second call that races for the same answer, is ignored if it loses:
 
     failed 0-3 s, answered 3-5 s        answered: a retry
-    failed 0-3 s, answered 0.1-0.6 s    failed: a side call, such as for a title, repairs nothing
+    failed 0-3 s, answered 0.1-0.6 s    failed: the answer is a side call, such as for a title
     answered 0-3 s, cancelled 1-3 s     answered: the hedge has lost
-    cancelled 0-30 s, answered 1-3 s    cancelled: it has met a deadline, long after the other call
+    cancelled 0-30 s, answered 1-3 s    cancelled: the first call timed out, long after the side call
 
-An attempt whose end is unknown overlaps no later attempt. An outcome that is paired by time gives that end only if the
-last attempt has a latency too, and a `timestamp` with fractions of a second. The outcome must also be dated within a
-second of that end, or exactly at the attempt's start.
+If an attempt's end is unknown, it is assumed to overlap no later attempt. The end comes from the attempt's outcome. An
+outcome that is paired by time is trusted only if it is dated at the attempt's start, or within a second of its end. The
+last attempt must then also have a latency, and a `timestamp` with fractions of a second.
 """
 
 from typing import Final
@@ -60,9 +60,9 @@ def find_final_attempts(
 def _judge_races(
     attempts: Attempts, groups: AttemptGroups, duration: Floats, is_hedged: Booleans
 ) -> tuple[Booleans, Booleans]:
-    """Return which attempts got no answer because another attempt was faster, and which have met a deadline.
+    """Return two masks: the hedges that have lost their race, and the attempts that were cancelled by a deadline.
 
-    A service cancels a lost hedge as soon as it has the answer. A later cancellation is a deadline.
+    A service cancels a lost hedge as soon as it has the answer. A cancellation over `MAX_PAUSE` later is a deadline.
     """
     is_answered = ~CallMark.UNANSWERED.is_in(attempts.marks)
     end = attempts.time + duration
@@ -84,13 +84,13 @@ def _last_in_request(groups: AttemptGroups, is_eligible: Booleans, default: Inte
 
 
 def _fits_start(outcomes: CallOutcomes, start: Integers) -> Booleans:
-    """Return which outcomes are dated at this start, or their latency after it. Others may be of another request."""
+    """Return which outcomes are dated at `start`, or at `start` plus their latency. Others may be wrongly paired."""
     age = outcomes.time - start
     return np.asarray((age == 0) | (np.abs(age - durations(outcomes.latency)) <= MAX_SKEW))
 
 
 def _shortest_durations(outcomes: CallOutcomes, attempt: Integers, count: int) -> Floats:
-    """Return each attempt's duration in µs, or NaN. Of several latencies, a longer one may be the whole request's."""
+    """Return each attempt's shortest latency in µs, or NaN. A longer latency may cover the whole request."""
     return -1_000 * max_by_group(-outcomes.preferred_values(outcomes.latency).clip(0), attempt, count)
 
 

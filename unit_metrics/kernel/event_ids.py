@@ -23,7 +23,7 @@ class EventCopies(NamedTuple):
     is_duplicate: Booleans
 
     def find_different(self) -> Booleans:
-        """Return one duplicate for each event that no kept row stands for.
+        """Mark the dropped rows that are no true copies of a kept row, one row for each such event.
 
         A true copy has the same bytes, even if it has no timestamp and is sent again days later. Or it has the same
         content within five seconds, as when an import writes it again, or a retry takes a new timestamp.
@@ -31,7 +31,7 @@ class EventCopies(NamedTuple):
         return self._find_new(self.checksum, NEVER) & self._find_new(self.content, MAX_PAUSE)
 
     def _find_new(self, trait: Integers, within: Duration) -> Booleans:
-        """Return the first row of each group without a kept row. A group has one key and trait, and no longer gap."""
+        """Group rows by key and trait, split at gaps over `within`. Mark the first row of each fully dropped group."""
         keys = hash_rows(self.key, trait)
         order = np.lexsort([self.checksum, self.time, keys])
         time = self.time[order]

@@ -58,8 +58,8 @@ class NamedEvents:
         """Return what each event adds to a metric.
 
         A reading is null if the metric does not read the event. It is NaN, for unknown, if the event lacks the metric's
-        field or a condition's field. An event that fails a condition adds 0 to a count, because it shows that its
-        source is delivering.
+        field or a condition's field. An event that fails a condition adds 0 to a count, which shows that such events
+        still arrive.
         """
         traits = aggregate_traits(metric.aggregate)
         is_read = self.is_read_by(metric)

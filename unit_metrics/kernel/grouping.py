@@ -2,11 +2,11 @@
 
 Attempts of one unit and variation with the same `userRequestId` are one request, whatever their times and traces.
 
-Without that field, the request is inferred from the trace. A trace is one request, unless it spans a conversation, as
-on a WebSocket. That shows when an answer is followed by a pause. In such a trace, every pause begins a new request:
+Without that field, a trace is one request. But if an answer is followed by a pause, the trace is taken to span a whole
+conversation, as on a WebSocket. Every pause in such a trace begins a new request:
 
     failed, 30 s, answered                   one request, which was retried after a backoff
-    answered, 1 s, failed, 1 s, answered     one request with two steps
+    answered, 1 s, failed, 1 s, answered     one request of an agent, with a retry
     answered, 30 s, failed, 30 s, answered   three requests
 """
 
@@ -25,7 +25,7 @@ from unit_metrics.kernel.duplicates import find_repeated
 MAX_PAUSE: Final = 5 * SECOND
 """A program retries or takes its next step within this time. People take longer."""
 MAX_UNMEASURED_PAUSE: Final = MINUTE
-"""An answer without a latency has no known end. It shows a conversation only if nothing follows it for this long."""
+"""Replaces `MAX_PAUSE` after an answer without a latency, whose end is unknown."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class AttemptGroups:
     following: Integers
     """The row of the request's next attempt. The last attempt has its own row."""
     is_guessed: Booleans
-    """Whether other pauses would have given another request: it has no ID, and its trace goes on after an answer."""
+    """Whether the grouping depends on pauses: the request has no ID, and its trace goes on after an answer."""
     in_order: Integers
     """The rows of the attempts that may share their request, in order of request and time."""
 

@@ -127,7 +127,7 @@ class EventRanges:
 
 @dataclass(frozen=True)
 class EntryWindows:
-    """Finds the ranges of some entries, given each entry's unit and time. It searches each limit only once."""
+    """Finds the events in each entry's metric window, given its unit and time. Window ends are cached."""
 
     events: UnitEvents
     unit: Integers

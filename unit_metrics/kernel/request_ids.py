@@ -1,17 +1,16 @@
-"""Finds the requests whose attempts may be several requests with one ID, such as a turn's number or a session's ID.
+"""Finds request IDs that may name several requests, such as a turn's number or a session's ID.
 
-A request is *doubted* if it goes on after a pause, and one of these holds:
+A request is *doubted* if it goes on after a pause, and shows one of these signs:
 
 1. The pause follows an answer, and other units have the same ID, so the ID was not made for one request.
 2. The pause lasts an hour, or it follows an answer and the unit begins another request meanwhile.
-3. The pause follows an answer, and no answer is followed by a quick step. That is how a conversation looks.
+3. The pause follows an answer, and no answer is followed quickly by another attempt, as in a conversation.
 
-An agent with slow tools, with parallel tasks or with approvals shows the last two signs too. So a doubt is only a note,
-unless the ID is *contradicted*: by the first sign, by the second if the ID is not random like a UUID, or by any sign if
-it is the ID of its unit. A recount splits only contradicted requests, at each pause.
+An agent with slow tools, parallel tasks or approvals also shows signs 2 and 3, so a doubt only causes a note. A recount
+splits a request at its pauses only if its ID is *contradicted*. That takes sign 1, or sign 2 with an ID that is not
+random like a UUID, or any sign with an ID that equals the unit's ID.
 
-A `traceId` that two attempts share besides their `userRequestId` confirms the step between them, unless it takes an
-hour.
+A pause of under an hour is ignored if the attempts before and after it also share a `traceId`.
 """
 
 from dataclasses import dataclass
@@ -43,7 +42,7 @@ class IdForms(NamedTuple):
 
     @classmethod
     def of(cls, request_ids: pa.Array, unit_ids: pa.Array, assignment_unit: str | None) -> Self:
-        """Judge the IDs. If each request is a unit, a request may well have the ID of its unit."""
+        """Classify the IDs. An ID that equals the unit's ID is normal if the assignment unit is `request`."""
         is_unit_id = is_set(pc.equal(request_ids, unit_ids)) & (assignment_unit != "request")
         return cls(is_set(pc.match_substring_regex(request_ids, _RANDOM_ENDING)), is_unit_id)
 
@@ -98,7 +97,7 @@ class RequestDoubts:
 
 
 class _Gaps:
-    """What precedes each attempt among the attempts with its key. The attempts are in order of key and time."""
+    """The idle time before each attempt, among the attempts with its key. They must be in order of key and time."""
 
     def __init__(self, attempts: Attempts, starts_key: Booleans, latency: Floats, traces: Codes) -> None:
         self.attempts = attempts
@@ -115,7 +114,7 @@ class _Gaps:
         self.is_long_rest = length >= MAX_REST
         self.is_pause = is_open & (length > max_pause)
         self.is_rest: Booleans = self.is_pause & follows_answer
-        """A pause after an answer."""
+        """Whether the attempt follows a *rest*, which is a pause after an answer."""
         self.is_quick_step = is_open & follows_answer & (length <= MAX_PAUSE)
 
     def in_same_key(self, is_marked: Booleans) -> Booleans:
@@ -123,7 +122,7 @@ class _Gaps:
         return np.asarray(np.bincount(self.key, is_marked)[self.key] > 0)
 
     def find_overtaken(self, all_attempts: Attempts) -> Booleans:
-        """Return the rests during which their unit has begun another attempt."""
+        """Mark the attempts after a rest during which their unit began another attempt."""
         is_overtaken = self.is_rest.copy()
         if is_overtaken.any():
             starts = np.sort(unit_time_keys(all_attempts.unit, all_attempts.time))
@@ -133,7 +132,7 @@ class _Gaps:
         return is_overtaken
 
     def find_reused(self, all_attempts: Attempts) -> Booleans:
-        """Return the rests whose key is also that of another unit's attempt.
+        """Mark the attempts after a rest whose request key another unit also uses.
 
         A readout sees the units in slices. A constant or a turn's number is frequent enough to repeat in each slice.
         """

@@ -1,4 +1,4 @@
-"""Combines the call outcomes of a request's steps, so that a metric has one value per request.
+"""Combines the call outcomes of a request, its *steps*, so that a metric has one value per request.
 
 Facts, views, readouts and rollback rules all use this module. For example:
 
@@ -8,7 +8,7 @@ Facts, views, readouts and rollback rules all use this module. For example:
     ───────────────────────────────────────────
     the request     11,000      0.03             at the time of the last step's outcome
 
-`bills` are steps of the request that they name. Facts have none.
+A bill counts as a step of the request that it names, except in facts, which have no bills.
 """
 
 from dataclasses import dataclass
@@ -89,8 +89,8 @@ class Steps:
     def combine(self, metric: Metric, readings: Floats) -> Floats:
         """Return a metric's readings with each request's value on its last step, and NaN on its earlier steps.
 
-        The outcomes of a request must be in order of time. Readings that are not finite stay as they are. A bill
-        may come days later, so it is the last step only if no other step has a value. Usage is then on the first bill.
+        The outcomes of a request must be in order of time. Readings that are not finite are unchanged. Bills may come
+        days later, so a bill gets the value only if no other step has one: the first bill, for a cost or tokens.
         """
         if self.is_bill.any():
             calls = np.where((readings == 0) & ~self.is_bill, NO_CALL, self.call)  # 0 may be a missing price

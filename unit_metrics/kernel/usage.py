@@ -36,9 +36,10 @@ class RequestMembers(NamedTuple):
 class RequestUsage:
     """Adds up a column of the outcomes by request.
 
-    A total is complete if each outcome with tokens or a list of calls has the value, and each attempt has a value.
-    A late bill names only its request, so its value may stand for any attempt. An attempt needs no value if it failed,
-    if a cache answered, or if it has no outcome and began during the first attempt, whose outcome then covers it.
+    A total is complete if each attempt has a value, and so does each outcome with tokens or a list of calls. A late
+    bill names only its request, so it may supply the value of any attempt. Failed attempts and cache hits need no
+    value. Nor does an attempt without an outcome that began during the first attempt, since the first outcome covers
+    it.
     """
 
     attempts: Attempts
@@ -53,7 +54,7 @@ class RequestUsage:
         return sum_by_group(values, self.by_attempt.request[self.attempt], len(self.first_start))
 
     def complete_total(self, values: Floats) -> Floats:
-        """Return NaN for a request of which a part is unknown."""
+        """Return each request's total; NaN if the total is incomplete."""
         known = self._of_attempts.count_marked(~np.isnan(values))
         lacks_part = self.by_attempt.any(known < self._reported_calls)
         lacks_part |= np.bincount(self.by_attempt.request, known, len(lacks_part)) < self._needed_values
@@ -66,12 +67,12 @@ class RequestUsage:
 
     @cached_property
     def _reported_calls(self) -> Integers:
-        """For each attempt, its outcomes that show a model's call."""
+        """For each attempt, how many of its outcomes show that a model was called."""
         return self._of_attempts.count_marked(self.outcomes.shows_call & ~self.outcomes.is_cached)
 
     @cached_property
     def _needed_values(self) -> Floats:
-        """For each request."""
+        """For each request, how many values a complete total needs."""
         outcomes = self.outcomes
         by_outcome = RequestMembers(self.by_attempt.request[self.attempt], len(self.first_start))
         began = self.attempts.time[self.attempt]
