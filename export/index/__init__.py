@@ -1,1 +1,1 @@
-"""What the export knows of the lake without reading it again. Start with `lake_index.py`."""
+"""Finds the hours to export again, from hashes of the lake's records. Start with `lake_index.py`."""

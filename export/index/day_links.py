@@ -1,4 +1,4 @@
-"""The links of a shard, and how far each day has been compared. Pure."""
+"""Stores a shard's links between hours, and tracks which days must be compared again. Pure."""
 
 from collections.abc import Callable, Collection, Iterable
 from typing import Self
@@ -12,17 +12,17 @@ from export.index.record_hashes import HOURS_PER_DAY
 from sinks.formats.arrays import Booleans
 
 DaySums = dict[int, tuple[int, int]]
-"""For some days since 1970: the sum of the hashes of their events, and of their versions."""
+"""By day since 1970: the sum of the hashes of all events, and of the events with a version."""
 
 
 class DayLinks(msgspec.Struct, frozen=True):
-    """Each method returns a changed copy."""
+    """A shard's links, grouped by day. Each method returns a changed copy."""
 
     packed: bytes = b""
     linked: DaySums = {}
-    """Each day, as it was when it was last compared with the days near it."""
+    """The sums of each day at its last comparison with nearby days."""
     swept: DaySums = {}
-    """Each day, as it was when it was last compared with all days."""
+    """The sums of each day at its last comparison with all days."""
     overused: frozenset[int] = frozenset()
     erasure: str = ""
     """The last `evidence forget` that all links reflect."""
@@ -35,10 +35,10 @@ class DayLinks(msgspec.Struct, frozen=True):
         return {*np.unique(self.rows["day"][np.isin(self.rows["hour"] // HOURS_PER_DAY, [*days])]).tolist()}
 
     def without_deleted(self, sums: DaySums, unread_days: set[int], erasure: str) -> Self:
-        """Drop what is known of deleted days, given the sums of the days that are read.
+        """Drop the links and sums of deleted days. `sums` has the days whose files are all read.
 
-        New records leave a day's links to distant days as they are, until the next sweep. After `evidence forget`, that
-        would be too late: a distant hour may show the attributes of a correction.
+        Links to distant days normally stay until the next sweep. After `evidence forget`, changed days are compared
+        again at once, since a distant hour may still show the attributes of a deleted correction.
         """
         days = sums.keys() | unread_days
         links = self._without(lambda own, other: ~np.isin(own, [*days]) | ~np.isin(other, [*days]))
@@ -48,7 +48,7 @@ class DayLinks(msgspec.Struct, frozen=True):
         return structs.replace(links, erasure=erasure)
 
     def with_comparison(self, found: Comparison, days: DaySums, others: Collection[int], *, is_sweep: bool) -> Self:
-        """Replace the links among some days, and between them and others."""
+        """Replace the links within `days`, and between `days` and `others`, by the result of a comparison."""
         own_days, all_days = [*days], [*days, *others]
 
         def is_replaced(own: np.ndarray, other: np.ndarray) -> Booleans:
@@ -64,13 +64,13 @@ class DayLinks(msgspec.Struct, frozen=True):
         )
 
     def with_changed(self, days: Iterable[int]) -> Self:
-        """Let the next round compare these days again, also with the distant days that they are linked with."""
+        """Mark days as changed, so that the next round compares them with nearby days and with their linked days."""
         changed = {*days}
         linked, swept = ({day: sums[day] for day in sums if day not in changed} for sums in (self.linked, self.swept))
         return structs.replace(self, linked=linked, swept=swept)
 
     def _without(self, is_dropped: Callable[[np.ndarray, np.ndarray], Booleans]) -> Self:
-        """Drop links by their two days."""
+        """Drop each link for which `is_dropped(own day, other day)` is true."""
         kept = self.rows[~is_dropped(self.rows["hour"] // HOURS_PER_DAY, self.rows["day"])]
         return structs.replace(self, packed=kept.tobytes())
 

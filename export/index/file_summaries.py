@@ -1,4 +1,4 @@
-"""What the export remembers of each file of the lake: sums of hashes by hour, and the traits of its calls."""
+"""Summarizes each file of the lake, so that it is read only once: sums of hashes by hour, and its calls' traits."""
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -30,13 +30,13 @@ from unit_metrics.lake.segment_rows import SegmentRows
 LakeFile = FileRef | SegmentRef
 
 SUM: Final = np.dtype([("hour", "<u4"), ("part", "u1"), ("count", "<u4"), ("sum", "<u8")])
-"""The number of the rows of one `Part` in one hour, and the sum of their hashes. A close or compaction changes none."""
+"""The row count and the sum of row hashes, for one `Part` and hour. Closes and compactions do not change them."""
 
 Sums = npt.NDArray[np.void]
 
 
 class Part(IntEnum):
-    """Rows that are summed up."""
+    """The kinds of row that get a sum per hour."""
 
     EVENTS = 0
     VERSIONS = 1
@@ -55,20 +55,20 @@ _MARKS_OF_PART: Final = {
 
 
 class VersionedEvent(NamedTuple):
-    """What decides the windows of an event with a version: its flag, or else its name."""
+    """Identifies the metric windows of a versioned event: by its flag, or by its name if it has no flag."""
 
     flag_key: str | None
     name: str | None
 
 
 class FileSummary(msgspec.Struct, frozen=True, array_like=True):
-    """A table file, or the open events of a segment."""
+    """The summary of a table file, or of the open events in a segment."""
 
     packed_sums: bytes
     traits: dict[int, bytes]
     """For each day, a list of `Trait`s. Most files have the same lists, so `decode_traits` reads each only once."""
     versioned: dict[int, list[VersionedEvent]]
-    """For each hour with versions, their distinct events."""
+    """For each hour, the distinct flags or names of its events with a version."""
     days: list[int]
     """The days of its events."""
     flagless_outcomes: list[str]
@@ -76,7 +76,7 @@ class FileSummary(msgspec.Struct, frozen=True, array_like=True):
     flags_with_facts: list[str]
     answers: list[FirstAnswer] = []
     basis: str = ""
-    """What else its rows depend on: the statuses of its dead letters, or the tables that a segment overlaps."""
+    """A digest of the other inputs: the statuses of the file's dead letters, or the tables that a segment overlaps."""
 
     @property
     def sums(self) -> Sums:

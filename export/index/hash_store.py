@@ -22,13 +22,13 @@ class _Stored(NamedTuple):
     ranges: dict[int, range]
     """The positions of each hour's records."""
     paths: dict[int | None, Path]
-    """For each day, the subjects and units. The key None has the contents, and the numbers of the rows in the file."""
+    """A file of subjects and units per day. The file under None has all content hashes and row numbers."""
 
 
 class HashStore:
-    """Keeps hashes between rounds: 8 bytes for each record of a file, and 36 more for the records of some days.
+    """Keeps hashes between rounds: 8 bytes per record, and 36 more for the subjects of recent days.
 
-    Files of the lake never change, so their names identify the hashes. Of a segment, it has only the open events.
+    Files of the lake never change, so a file's name identifies its hashes. For a segment, only open events are stored.
     """
 
     def __init__(self) -> None:
@@ -37,21 +37,21 @@ class HashStore:
         weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
 
     def add(self, name: str, records: Records, since_day: int, is_open: Booleans | None) -> None:
-        """Store a file's hashes, with the subjects from a day on. `is_open` says which rows of a segment they are."""
+        """Store a file's hashes, with subjects only from `since_day` on. `is_open` marks a segment's open rows."""
         rows = np.arange(len(records.hour)) if is_open is None else np.flatnonzero(is_open)
         order = np.argsort(records.hour, kind="stable")
         self._write(name, Records._make(column.take(order, axis=0) for column in records), rows[order], since_day)
 
     def read(self, name: str, hours: Collection[int]) -> Records | None:
-        """Return a file's records of some hours; None if some are not stored."""
+        """Return a file's records in the given hours; None if any of these records is not stored."""
         with suppress(KeyError, OSError, ValueError, EOFError):  # some systems clean TMPDIR
             return Records.concatenate(self._read_hours(self._files[name], hours))
         return None
 
     def narrow(self, name: str, is_open: Booleans) -> Records | None:
-        """Drop the events of a segment that a close has decided, and return the rest; None if some are not stored.
+        """Drop the events of a segment that a close has decided, and return the rest; None if any is not stored.
 
-        The records of the days without stored subjects have none.
+        Records from days whose subjects were trimmed are returned without subjects.
         """
         with suppress(KeyError, OSError, ValueError, EOFError):
             stored = self._files[name]
@@ -72,7 +72,7 @@ class HashStore:
         return None
 
     def trim(self, since_days: Mapping[str, int | None]) -> None:
-        """Delete each of these files' subjects before a day. None deletes all its hashes."""
+        """Delete each file's subjects from before its given day. If that day is None, delete all its hashes."""
         for name in since_days.keys() & self._files.keys():
             paths, since_day = self._files[name].paths, since_days[name]
             for day in [*paths]:
@@ -118,6 +118,6 @@ class HashStore:
 
 
 def _runs(numbers: np.ndarray) -> dict[int, tuple[int, int]]:
-    """Return the start and the end of each of some sorted numbers."""
+    """Return the start and end position of each distinct value in a sorted array."""
     starts = np.flatnonzero(is_run_start(numbers)).tolist()
     return {int(numbers[start]): (start, end) for start, end in zip(starts, [*starts[1:], len(numbers)], strict=False)}

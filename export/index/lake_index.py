@@ -1,8 +1,8 @@
-"""What the export knows of a lake without reading it again. It works at two speeds.
+"""Indexes a lake by hashes, so that the export finds changed hours without reading the lake again.
 
-A *round* reads the new files, and looks up their subjects among those of the days near them. So its cost depends
-neither on the lake's age nor on the time of day. A *sweep* compares the changed days with all days, and so finds the
-rare copy, correction or retry that is dated days from its original. For that, it reads the whole lake once.
+A *round* reads the new files, and looks for related records in nearby days (`record_hashes` defines them). So its cost
+depends neither on the lake's age nor on the time of day. A *sweep* reads the whole lake, and compares the changed days
+with all days. It finds the rare copy, correction or retry that is dated days from its original.
 """
 
 from collections import defaultdict
@@ -43,7 +43,7 @@ from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.progress import Progress
 
 SWEEP_INTERVAL: Final = DAY
-"""A new version of an event makes a sweep due at once, since corrections are often dated when they are sent."""
+"""The time between sweeps. A new correction starts a sweep sooner, since it is often dated long after its original."""
 
 SWEEP_PAUSE_FACTOR: Final = 10
 """The next sweep waits this many times the CPU time of the last one."""
@@ -55,11 +55,11 @@ _FORMAT: Final = 5
 """Raise it when summaries or links are computed in another way."""
 
 _ACROSS_PARTITIONS: Final = -1
-"""The shard of the files whose subjects may span partitions."""
+"""The number of the shard whose files may share subjects with several partitions."""
 
 
 class IndexState(msgspec.Struct):
-    """All that an index knows. It has no IDs."""
+    """The state of an index, which the cache stores. It contains no unit IDs or event IDs."""
 
     format: str
     shards: dict[int, Shard] = {}
@@ -72,7 +72,7 @@ class IndexState(msgspec.Struct):
 
 @dataclass(frozen=True)
 class IndexedShard:
-    """A shard after an update, in the form that plans need."""
+    """The totals and links of an updated shard, from which the export plans the hours to write."""
 
     names: Sequence[str]
     sums: Sums
@@ -153,10 +153,10 @@ class LakeIndex:
         self._recent: dict[int, RecentSubjects] = {}
         self.state = IndexState("")
         self._indexed: dict[int, tuple[object, IndexedShard]] = {}
-        """Each shard after its last update, with what that update has depended on."""
+        """By shard: the inputs of its last update, and the result."""
 
     def adopt(self, state: IndexState | None) -> None:
-        """Continue from what an earlier process or a sweep knew, unless its hashes are of another kind."""
+        """Continue from the state of an earlier process or a sweep. Start empty if that state has another format."""
         own_format = digest_of(
             [_FORMAT, self._hasher.fingerprint(), [spec.definition for spec in (EVENTS, FACTS, PROBLEMS)]]
         )
@@ -164,7 +164,7 @@ class LakeIndex:
         self._indexed = {}
 
     def distrust(self, error: DamagedFile) -> None:
-        """Let the next round read again, and so verify, the file that an error names."""
+        """Drop the summary of the damaged file, so that the next round reads and verifies it again."""
         for shard in self.state.shards.values():
             shard.files = {name: summary for name, summary in shard.files.items() if name not in str(error)}
         self._indexed = {}
@@ -172,7 +172,7 @@ class LakeIndex:
     def update(
         self, snapshot: LakeSnapshot, lake: LakeState, start_timer: StartTimer, progress: Progress
     ) -> list[IndexedShard]:
-        """Follow the recent days of a snapshot, and then earlier days while there is time. Raises FilesReplaced."""
+        """Index a snapshot's recent days, and then earlier days while there is time. Raises FilesReplaced."""
         erasure = lake.erasure
         reader = FileReader(self._storage, snapshot, self._hasher)
         updates = self._prepare(reader, progress)
@@ -223,7 +223,7 @@ class LakeIndex:
             self.state.swept_at = self._clock()
 
     def is_sweep_due(self) -> bool:
-        """Return whether the last update has left something for a sweep, and the sweep's pause is over."""
+        """Return whether a changed day still needs a sweep, and the pause since the last sweep is over."""
         shards = [shard for _, shard in self._indexed.values()]
         if all(shard.is_swept for shard in shards):
             return False

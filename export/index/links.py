@@ -1,8 +1,8 @@
-"""Sums up which hours share a subject. Pure.
+"""Finds *links*: which other hours have records that can change an hour's rows. Pure.
 
 For example, a correction arrives on Friday at 15:10 for an order of Monday, 09:30. That gives two links: from Friday's
 hour 15 to Monday, and from Monday's hour 09 to Friday. A link depends only on the records of its two days, so it stays
-right while they do not change.
+valid until one of those days changes.
 """
 
 from collections.abc import Collection, Iterator
@@ -25,16 +25,16 @@ from export.index.subjects import ENTRY, Entries
 LINK: Final = np.dtype(
     [("hour", "<u4"), ("kind", "u1"), ("day", "<u4"), ("hours", "<u4"), ("sum", "<u8"), ("has_version", "?")]
 )
-"""The records of one day, in other hours, that share a subject of one kind with an hour.
+"""A link from `hour` to the records in other hours of `day` that share a subject of one `kind` with it.
 
-`hours` has a bit for each hour of that day with such a record, and `sum` adds the hashes of their contents, and `calls`
-of their entries. A link of the kind `CONTINUED` adds its subjects instead, since further attempts change no row.
+`hours` has a bit for each of those hours. `sum` adds up the records' `content` and `calls`, so it changes when they do.
+A link of the kind `CONTINUED` adds up its subjects instead, since further attempts change no row.
 """
 
 Links = npt.NDArray[np.void]
 
 MAX_REQUEST_HOURS: Final = 48
-"""A request ID or trace is *overused* if a unit has it in more hours, as a probe may. It would link all hours."""
+"""A request ID or trace is *overused* if a unit has it in more hours, as a health check may. It then links nothing."""
 
 _OVERUSED: Final = f"""
     SELECT subject >> 1 << 1, list(DISTINCT hour // {HOURS_PER_DAY})
@@ -98,7 +98,7 @@ class Comparison(NamedTuple):
 def find_links(
     database: duckdb.DuckDBPyConnection, days: Collection[int], shared: Entries, overused: Collection[int]
 ) -> Comparison:
-    """Return the links among some days, and between them and the other days of some entries."""
+    """Return the links within `days`, and between `days` and the other days that occur in the `shared` entries."""
     subjects = shared["subject"] >> 1
     shared = shared[np.isin(subjects, subjects[np.isin(shared["hour"] // HOURS_PER_DAY, [*days])])]
     if not len(shared):

@@ -31,10 +31,10 @@ KEYS_PER_RUN: Final = 8_000_000
 """Runs are merged up to this size, which is 64 MB."""
 
 _GROWTH: Final = 4
-"""A run is merged into the one before it, unless that is this many times as large."""
+"""A new run is merged with the previous run, unless the previous run is over this many times as large."""
 
 _SPAN: Final = 2 ** (HOUR_BITS - 1)
-"""It covers this many hours. A key that seems to be of a later hour has expired."""
+"""How many hours `RecentSubjects` covers. Hours wrap around in keys, so a key beyond this span has expired."""
 
 
 class _Run(NamedTuple):
@@ -48,9 +48,9 @@ class _Run(NamedTuple):
 class RecentSubjects:
     """Finds the same entries as `scan_for_entries`, but reads only the hours that have changed, or that get new links.
 
-    It has each key of the recent days in one of a few sorted runs, as a log-structured merge tree would. It also keeps
-    the keys that are shared, and their entries. The key of a deleted record stays until its hour expires; that only
-    selects other records in vain.
+    The keys of recent days are in a few sorted runs, as in a log-structured merge tree. Two more files have the shared
+    keys and their entries. A deleted record's key stays until its hour expires. That causes extra reads, but no wrong
+    link.
     """
 
     def __init__(self) -> None:
@@ -66,7 +66,7 @@ class RecentSubjects:
         """The sum of each hour's contents when its keys and entries were stored; -1 if its entries are outdated."""
 
     def expire(self, first_hour: int) -> None:
-        """Drop what is known of earlier hours."""
+        """Drop the sums and runs of the hours before `first_hour`."""
         self._first_hour = max(self._first_hour, first_hour)
         self._sums = {hour: total for hour, total in self._sums.items() if hour >= self._first_hour}
         for run in [run for run in self._runs if run.last_hour < self._first_hour]:
@@ -81,7 +81,7 @@ class RecentSubjects:
         return self._first_hour <= min(hours) and max(hours) < self._first_hour + _SPAN
 
     def entries(self, sums: Mapping[int, int], read: ReadHours) -> Entries:
-        """Return the entries of the hours of some days, given the sum of each hour's contents; 0 for an empty hour."""
+        """Return the entries of whole days. `sums` has the content hashes' sum for each hour; 0 for an empty hour."""
         paths = [self._directory / "shared", self._directory / "entries"]
         if not all(path.exists() for path in (*paths, *(run.path for run in self._runs))):  # some systems clean TMPDIR
             self.clear()
@@ -104,7 +104,7 @@ class RecentSubjects:
         return entries[np.isin(entries["hour"], [*sums])]
 
     def _add(self, keys: Hashes, shared_path: Path) -> None:
-        """Store the new ones among some sorted keys. Mark the hours in which they make a subject shared."""
+        """Store the sorted keys that are new. Mark an hour as outdated if one of its subjects becomes shared."""
         first_hour = self._hours_of(keys).min()
         for run in reversed(self._runs):
             if run.last_hour >= first_hour:
@@ -136,7 +136,7 @@ class RecentSubjects:
         return (keys.view(np.int64) - self._first_hour & 2**HOUR_BITS - 1) + self._first_hour
 
     def _unexpired(self, keys: Hashes) -> Hashes:
-        """Return the keys of the hours that it covers, sorted. They must consist of a few sorted pieces."""
+        """Drop the expired keys, and sort the rest. This is fast only if `keys` consists of a few sorted pieces."""
         return np.sort(keys[self._hours_of(keys) < self._first_hour + _SPAN], kind="stable")
 
     def _write(self, path: Path, array: np.ndarray) -> None:
@@ -152,7 +152,7 @@ def _open(run: _Run) -> Hashes:
 
 
 def _sorted_batches(pieces: Iterable[Records]) -> Iterator[Hashes]:
-    """Yield the distinct keys of some records, about a run at a time."""
+    """Yield the records' distinct keys, in sorted batches of about `KEYS_PER_RUN`."""
     stored = bytearray()
     for records in pieces:
         stored.extend(keys_of(records).data)
@@ -170,7 +170,7 @@ def _distinct(stored: bytearray) -> Hashes:
 
 
 def _with_prefixes_of(stored: Hashes, keys: Hashes) -> Hashes:
-    """Return the stored keys that have the prefix of one of some keys. Both are sorted."""
+    """Return the `stored` keys that share their prefix with any of `keys`. Both arrays must be sorted."""
     lowest = prefixes_of(keys) << np.uint64(SUFFIX_BITS)
     lowest = lowest[is_run_start(lowest)]
     starts = stored.searchsorted(lowest)

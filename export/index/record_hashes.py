@@ -1,6 +1,6 @@
 """Reduces the events in a file of the lake to hashes.
 
-A record has up to four *subjects*. A subject is a hash that it shares with the records that can change its rows:
+A *subject* is a hash that related records share, such as an outcome and its correction. A record has up to four:
 
 | kind of subject | shared by |
 |---|---|
@@ -9,8 +9,8 @@ A record has up to four *subjects*. A subject is a hash that it shares with the 
 | `REQUEST` | the exposures with one request ID, or else with one trace |
 | `NAMED` | the call outcomes that name a request ID, and its exposures under all flags |
 
-Records without an ID or a version change only records of their own time, so they *link* nothing by themselves. The
-subjects must be at least as wide as the groups of `views.sql` and `corrections.sql`; a property test compares the two.
+A record without an ID or a version affects only records with the same time, so its subject is marked `CANNOT_LINK`.
+Records that `views.sql` or `corrections.sql` groups together must share a subject; a property test checks that.
 """
 
 from collections.abc import Iterable
@@ -38,7 +38,7 @@ from unit_metrics.kernel.calls import IS_REQUEST_ID, CallMark, read_reported_mar
 HOURS_PER_DAY: Final = DAY // HOUR
 
 CANNOT_LINK: Final = 1
-"""The last bit of a subject. The two bits before it are its `SubjectKind`."""
+"""The last bit of a subject, set if the record links no hours by itself. The two bits before it are the kind."""
 
 MARK_BITS: Final = 3
 """The last bits of the hash of a record's content are its `RecordMark`s."""
@@ -57,10 +57,10 @@ class SubjectKind(IntEnum):
     CALL = 2
     REQUEST = 3
     CONTINUED = 4
-    """Only of links: the attempts of a request that has certainly begun in an earlier hour of the day."""
+    """Used only for links: the attempts of a request that is known to have begun earlier on the same day."""
 
     def subjects(self, owners: Integers, ids: Integers) -> Hashes:
-        """Return the subjects of some hashed IDs, given the hashes of their owners or units; 0 where there is no ID."""
+        """Return a subject of this kind for each pair of hashed owner and hashed ID; 0 where there is no ID."""
         return np.where(ids != 0, hash_rows(owners, ids) << 3 | self.value << 1, 0).view(np.uint64)
 
 
@@ -70,11 +70,11 @@ class RecordMark(IntFlag):
     HAS_VERSION = 1
     IS_CALL = 2
     IS_UNPAIRED = 4
-    """A call outcome that may belong to its exposure only by its time."""
+    """A call outcome that may have to be paired with its exposure by time."""
 
 
 class Records(NamedTuple):
-    """Columns with an element for each record."""
+    """The hashes of records, as columns with an element for each record."""
 
     hour: npt.NDArray[np.uint32]
     """Since 1970."""
@@ -179,7 +179,7 @@ def naming_subjects(calls: CallRecords) -> Hashes:
 
 
 def find_overused(overused: Hashes, calls: CallRecords) -> tuple[Booleans, Booleans]:
-    """Return which events have a subject `REQUEST` among these, and which a subject `NAMED`."""
+    """Return two masks: the events whose subject `REQUEST` is overused, and those whose subject `NAMED` is."""
     return np.isin(request_subjects(calls), overused), np.isin(naming_subjects(calls), overused)
 
 

@@ -50,7 +50,7 @@ RECORDS_PER_COMPARISON: Final = 10_000_000
 
 
 class Shard(msgspec.Struct):
-    """What is known of a shard's files. The cache stores it."""
+    """The summaries of a shard's files, and its links. The cache stores both."""
 
     files: dict[str, FileSummary] = {}
     links: DayLinks = DayLinks()
@@ -70,7 +70,7 @@ class ShardUpdate:
     store: HashStore
     recent: RecentSubjects
     first_recent_day: int
-    """Each round follows the changes from this day on."""
+    """Every round indexes the changes from this day on. Earlier days wait until there is time."""
     progress: Progress
     damaged: dict[str, DamagedFile] = field(default_factory=dict)
     _is_open: dict[str, Booleans] = field(default_factory=dict)
@@ -80,7 +80,7 @@ class ShardUpdate:
     def run(
         self, since_day: int, erasure: str, has_time: Callable[[], bool] = lambda: True, *, sweeps: bool = False
     ) -> None:
-        """Follow the changes from a day on, the newest first, while there is time."""
+        """Read new files and compare changed days from `since_day` on, the newest first, while there is time."""
         self._summarize(since_day, has_time)
         self.recent.expire((self.first_recent_day - NEAR_DAYS) * HOURS_PER_DAY)
         for links in self._link(since_day, erasure, sweeps=sweeps):
@@ -130,8 +130,8 @@ class ShardUpdate:
     def _link(self, since_day: int, erasure: str, *, sweeps: bool) -> Iterator[DayLinks]:
         """Compare the days that have changed, and yield the links after each comparison.
 
-        A day with an unread file, as after a compaction, keeps its links and waits. Only a sweep could find its
-        distant links again.
+        A day with an unread file, as after a compaction, is skipped and keeps its links. If its links to distant days
+        were dropped, only a sweep could find them again.
         """
         totals = self.shard.totals()
         all_sums, counts = sum_days(totals)
@@ -157,7 +157,7 @@ class ShardUpdate:
         yield links
 
     def first_known_hour(self) -> int:
-        """Return the hour from which on all files are read and all days are compared; 0 if that is true of all."""
+        """Return the hour after the last unread file or uncompared day; 0 if the whole shard is indexed."""
         sums, _ = sum_days(self.shard.totals())
         ends = [(day + 1) * HOURS_PER_DAY for day in changed_days(sums, self.shard.links.linked)]
         return max([*ends, *(hours.stop for _, hours in self._unread())], default=0)
@@ -168,7 +168,7 @@ class ShardUpdate:
 
     @property
     def _first_stored_day(self) -> int:
-        """The hashes from this day on stay in the store: yesterday, once `recent` has the subjects of earlier days."""
+        """The first day whose hashes stay in the store. It is yesterday once `recent` has the earlier subjects."""
         return self.first_recent_day + (0 if self.recent.is_empty else NEAR_DAYS)
 
     def _trim(self) -> None:
@@ -200,7 +200,7 @@ class ShardUpdate:
                 yield file
 
     def _find_open(self, segment: SegmentRef) -> Booleans:
-        """Return which events of a segment are not in the tables too. One query serves all newer segments."""
+        """Return which events of a segment are in no table yet. The query's result is reused for newer segments."""
         snapshot = self.reader.snapshot
         if segment.min_event_time < self._decided_since:
             newer = [other for other in self._segments if other.min_event_time >= segment.min_event_time]
@@ -217,7 +217,7 @@ class ShardUpdate:
         return is_open
 
     def _find_entries(self, days: set[int], others: set[int], totals: Sums, *, sweeps: bool) -> Entries:
-        """Return at least the entries that some days share with each other, or with other days."""
+        """Return the entries whose subjects `days` share with each other or with `others`, and possibly more."""
         own_hours, other_hours = _hours_of(days), _hours_of(others)
         if sweeps or not self.recent.covers(own_hours | other_hours):
             return scan_for_entries(own_hours, other_hours, partial(self._read_hours, keep_since=min(days) - NEAR_DAYS))
@@ -281,7 +281,7 @@ def _hours_of(days: Iterable[int]) -> set[int]:
 
 
 def _next_days(changed: Collection[int], counts: Counter[int], since_day: int) -> set[int]:
-    """Return the newest of these days, up to `RECORDS_PER_COMPARISON` records. A larger day stays alone."""
+    """Return the newest changed days, up to `RECORDS_PER_COMPARISON` records. A larger day is returned alone."""
     days = set[int]()
     for day in sorted(changed, reverse=True):
         if day < since_day or (days and counts[day] + sum(map(counts.__getitem__, days)) > RECORDS_PER_COMPARISON):

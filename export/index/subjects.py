@@ -1,7 +1,7 @@
 """Finds the subjects that records of several hours share, and selects these records.
 
 A *key* has the first 48 bits of a subject, which are its *prefix*, then `CANNOT_LINK`, and the last 15 bits of an hour.
-A collision of prefixes only selects records in vain.
+If two subjects share a prefix, extra records are read, and then filtered out.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -25,15 +25,15 @@ HOUR_BITS: Final = 15
 SUFFIX_BITS: Final = 16
 
 NEAR_HOURS: Final = 2
-"""An attempt's entry also stands for its unit's calls in this many hours before and after it, on the same day."""
+"""An attempt's entry changes if its unit's calls change within this many hours of it, on the same day."""
 
 ENTRY: Final = np.dtype(
     [("subject", "<u8"), ("hour", "<u4"), ("content", "<u4"), ("unit", "<u4"), ("calls", "<u8"), ("is_sure", "?")]
 )
-"""A shared subject of a record.
+"""An *entry*: one record's occurrence of a subject that several hours share.
 
-For a request's attempt, `calls` adds up the contents of its unit's calls near it, which include its outcomes. `is_sure`
-says that it has a request ID and certainly counts, so that its request begins in no later hour.
+For an attempt, `calls` adds up the content hashes of its unit's nearby calls, including its outcomes. `is_sure` is true
+if the attempt has a request ID and certainly counts. Its request then begins in this hour or earlier.
 """
 
 Entries = npt.NDArray[np.void]
@@ -55,7 +55,7 @@ def prefixes_of(hashes: Hashes) -> Hashes:
 
 
 def find_shared(keys: Hashes) -> Booleans:
-    """Return which of some sorted keys have a subject that links several hours."""
+    """Return which keys have a subject that links several hours. The keys must be sorted."""
     is_first = is_run_start(prefixes_of(keys))
     suffixes = keys.astype(np.uint16)
     can_link = suffixes[is_first] >> HOUR_BITS == 0  # among the keys of a subject, those that can link come first
@@ -64,9 +64,9 @@ def find_shared(keys: Hashes) -> Booleans:
 
 
 def scan_for_entries(own: Collection[int], others: Collection[int], read: ReadHours) -> Entries:
-    """Return the entries that some hours share with each other, or with other hours. It reads all of them.
+    """Return the entries whose subjects the `own` hours share with each other, or with `others`.
 
-    Its memory grows only with the records of the `own` hours, and with the entries.
+    It reads all these hours, but its memory grows only with the records of the `own` hours, and with the entries.
     """
     stored = bytearray()  # grows and is sorted in place
     for records in read(own):
@@ -91,7 +91,7 @@ def scan_for_entries(own: Collection[int], others: Collection[int], read: ReadHo
 
 
 def select_entries(prefixes: Hashes, hours: Collection[int], read: ReadHours) -> Entries:
-    """Return the entries of some hours for some sorted prefixes, without `calls` and `is_sure`."""
+    """Return the entries in `hours` that have one of the sorted prefixes. `calls` and `is_sure` stay unset."""
     wanted = _HashSet(prefixes)
     pieces = []
     for records in read(hours) if len(prefixes) else ():
@@ -133,7 +133,7 @@ def with_calls(entries: Entries, hours: Collection[int], read: ReadHours) -> Ent
 
 
 def hours_near(hours: Iterable[int]) -> set[int]:
-    """Return the hours whose calls the entries of some hours stand for."""
+    """Return the hours within `NEAR_HOURS` of the given hours, on the same day."""
     return {
         near
         for hour in hours
@@ -163,7 +163,7 @@ class _HashSet:
 
 
 def _doubtful_attempts(calls: Records) -> Hashes:
-    """Return the request plus the hour of each attempt that may be dropped as a copy of another request's attempt."""
+    """Find attempts that may be dropped as copies of another request's attempt. Return request subject plus hour."""
     with_id = calls.at(calls.subjects[:, 0] & CANNOT_LINK == 0)
     copies, _, requests, _ = with_id.subjects.T + with_id.hour
     pairs = np.unique(np.column_stack([copies, requests]), axis=0)
