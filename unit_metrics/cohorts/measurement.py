@@ -94,7 +94,7 @@ def measure(cohort: Cohort, metric: Metric | RatioMetric, *, so_far: bool = Fals
     """Return which values of a metric are due, and why the others are not.
 
     For a metric with a `minimumWindow`, only that minimum must have ended. With `so_far`, unfinished and interrupted
-    windows count too, so that harm is found early.
+    windows count too, so that harm is found early: an hour after the entry, or a day for a success rate.
     """
     if isinstance(metric, RatioMetric):
         numerator, denominator = (measure(cohort, part, so_far=so_far) for part in metric.parts)
