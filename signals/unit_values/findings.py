@@ -61,10 +61,10 @@ class FindingArrays(EventArrays):
             is_own = self.key == guardrail
             milder = self.at(is_own & is_milder)
             counts = MilderEvents(
-                infos=np.count_nonzero(milder.label == INFO),
-                zeros=np.count_nonzero(milder.value == 0),
-                low_scores=np.count_nonzero((milder.value > 0) & (milder.value < MIN_FINDING_SCORE)),
-                high_scores=np.count_nonzero(milder.value >= MIN_FINDING_SCORE),
+                infos=int(np.sum(milder.label == INFO)),
+                zeros=int(np.sum(milder.value == 0)),
+                low_scores=int(np.sum((milder.value > 0) & (milder.value < MIN_FINDING_SCORE))),
+                high_scores=int(np.sum(milder.value >= MIN_FINDING_SCORE)),
             )
             min_sizes[is_own] = counts.min_finding_size(is_confirmed=False)
             min_sizes[is_own & self.is_confirmed] = counts.min_finding_size(is_confirmed=True)
