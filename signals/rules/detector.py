@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import MINUTE, Duration, Instant
-from contracts.flag_files.fields import RollbackRule, TelemetryRule
+from contracts.flag_files.fields import RollbackRule
 from contracts.flags import Contract
 from contracts.wire.columns import Kind
 from signals.rules.queries import signal_window_sql
@@ -354,10 +354,10 @@ class Detector(ABC, Generic[Rule]):
             rule=self.name,
             kind=self.kind,
             variation=variation,
-            segment=segment,
+            segment=scope.segment,
             unusual=scope.unusual,
             time=until,
-            severity="warning" if isinstance(self.rule, TelemetryRule) and not self.rule.roll_back else "severe",
+            severity="severe",
             summary="",
             evidence=Evidence(
                 since=since,
@@ -367,7 +367,13 @@ class Detector(ABC, Generic[Rule]):
             ),
             action=self._recommend_action(variation, segment, numbers),
         )
+        if advice := self.warning_advice(signal):
+            signal = signal.model_copy(update={"severity": "warning", "action": advice})
         return signal.model_copy(update={"summary": self.summary(signal)})
+
+    def warning_advice(self, signal: Signal) -> Action | None:  # noqa: ARG002
+        """Return what to do about a signal that only warns; None if the signal asks for a rollback."""
+        return None
 
     def _recommend_action(self, variation: str | None, segment: str | None, numbers: Mapping[str, float]) -> Action:
         """Return the flag file's action, unless a rollback would not help."""

@@ -6,7 +6,6 @@ on failures also tests each exclusion on its own. Its signal only warns, because
 Excluded users of a candidate are testers, and raise no signal. Once the release is finished, they are customers too.
 """
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -80,16 +79,8 @@ class ExcludedCustomersDetector(FailureRateDetector):
         calls = CallEvents.of(self.contract, events.take(np.flatnonzero(is_watched)))
         return calls.at(calls.is_needed)
 
-    def signal(
-        self,
-        variation: str | None,
-        since: Instant,
-        until: Instant,
-        numbers: Mapping[str, float],
-        segment: str | None = None,  # noqa: ARG002
-    ) -> Signal:
-        signal = super().signal(variation, since, until, numbers, self.segment)
-        return signal.model_copy(update={"severity": "warning", "action": _ADVICE})
+    def warning_advice(self, signal: Signal) -> Action:  # noqa: ARG002
+        return _ADVICE
 
     def summary(self, signal: Signal) -> str:
         return f"in the excluded segment {self.segment}, {self.finding(signal)}"

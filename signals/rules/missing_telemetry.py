@@ -14,7 +14,7 @@ from contracts.flag_files.fields import State, TelemetryRule
 from contracts.text.formatting import count_of, duration
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
 from signals.rules.queries import signal_events_sql
-from signals.signal import Signal
+from signals.signal import Action, Signal
 from signals.statistics.closures import TOLERANCE, Closures, UsualClosure, extend_closures, usual_closures
 from signals.statistics.silence import RESUMED_SHARE, SPANS_NEEDED, SilenceSeries, StepCounts, find_silence
 from signals.statistics.windows import STEP
@@ -150,6 +150,9 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         signal = signal.with_evidence(numbers={**signal.evidence.numbers, "relay_unread": unread})
         summary = f"{signal.summary}; the relay is behind by {count_of(unread, 'record')}, see: evidence status"
         return signal.model_copy(update={"summary": summary})
+
+    def warning_advice(self, signal: Signal) -> Action | None:
+        return None if self.rule.roll_back else signal.action
 
     def summary(self, signal: Signal) -> str:
         numbers = signal.evidence.numbers

@@ -3,7 +3,7 @@
 A report that could be about several variations gives a warning for the whole flag, and rolls nothing back.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import MINUTE, Instant
+from contracts.durations import MINUTE
 from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.metrics.findings import MIN_FINDING_SCORE
@@ -162,19 +162,9 @@ class SevereIssueDetector(Detector[GuardrailRule]):
                     is_over=partial(_is_over, observations, variation, recent_reports[variation], windows),
                 )
 
-    def signal(
-        self,
-        variation: str | None,
-        since: Instant,
-        until: Instant,
-        numbers: Mapping[str, float],
-        segment: str | None = None,
-    ) -> Signal:
-        signal = super().signal(variation, since, until, numbers, segment)
-        if variation is not None:
-            return signal
+    def warning_advice(self, signal: Signal) -> Action | None:
         advice = f"find out which variation gave the answer; then run evidence signals ack {signal.id[:8]} --why TEXT"
-        return signal.model_copy(update={"severity": "warning", "action": Action(immediate=advice)})
+        return Action(immediate=advice) if signal.variation is None else None
 
     def summary(self, signal: Signal) -> str:
         return self._name_issue(signal.variation, " or ".join(self.rule.guardrails or ["severe finding"]))
