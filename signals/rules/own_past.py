@@ -83,19 +83,9 @@ class OwnPastDetector(OutageDetector[GrossHarmRule]):
     ) -> list[SignalScope]:
         return []  # harm must last for minutes, so an early checkpoint gains little
 
-    def signal(
-        self,
-        variation: str | None,
-        since: Instant,
-        until: Instant,
-        numbers: Mapping[str, float],
-        segment: str | None = None,
-    ) -> Signal:
-        signal = super().signal(variation, since, until, numbers, segment)
-        if self.harm == "unusable":
-            return signal
+    def warning_advice(self, signal: Signal) -> Action | None:
         advice = f"find the cause; if the change is intended, run evidence signals ack {signal.id[:8]} --why TEXT"
-        return signal.model_copy(update={"severity": "warning", "action": Action(immediate=advice)})
+        return None if self.harm == "unusable" else Action(immediate=advice)
 
     def summary(self, signal: Signal) -> str:
         """Say what is seen now, and what is usual."""
