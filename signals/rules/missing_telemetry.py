@@ -13,7 +13,7 @@ from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flag_files.fields import State, TelemetryRule
 from contracts.text.formatting import count_of, duration
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
-from signals.rules.queries import signal_events_sql
+from signals.rules.queries import signal_window_sql
 from signals.signal import Action, Signal
 from signals.statistics.closures import TOLERANCE, Closures, UsualClosure, extend_closures, usual_closures
 from signals.statistics.silence import RESUMED_SHARE, SPANS_NEEDED, SilenceSeries, StepCounts, find_silence
@@ -22,6 +22,7 @@ from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_run_start
 from sinks.responder_presence import WatchedVariation
+from sinks.sql_text import literal
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT
@@ -43,7 +44,8 @@ _BOUNDS: Final = [minutes * MINUTE for minutes in (1, 2, 3, 5, 10, 15, 20, 30, 4
 _QUERY: Final = """\
 SELECT date_trunc('minute', event_time) AS minute, variation, kind, count(*) AS events
 FROM all_events
-WHERE {events}
+WHERE flag_key = {flag} AND kind <> 'guardrail'
+    AND {window}
 GROUP BY ALL ORDER BY ALL"""
 
 
@@ -177,7 +179,7 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         return ChartScale(title, "minutes", allowed / MINUTE, allowed, MIN_EXPECTED_HITS, _BOUNDS)
 
     def query(self, signal: Signal) -> str:
-        return _QUERY.format(events=signal_events_sql(signal, "kind <> 'guardrail'", before=self.rule.for_))
+        return _QUERY.format(flag=literal(signal.flag_key), window=signal_window_sql(signal, before=self.rule.for_))
 
     @property
     def _span(self) -> int:

@@ -3,12 +3,6 @@
 from contracts.durations import Duration
 from contracts.times import format_time
 from signals.signal import Signal
-from sinks.sql_text import literal
-
-
-def signal_events_sql(signal: Signal, condition: str, before: Duration = 0, after: Duration = 0) -> str:
-    """Return an SQL condition for the events in a signal's window, extended by `before` and `after`."""
-    return f"flag_key = {literal(signal.flag_key)} AND {condition}\n    AND {signal_window_sql(signal, before, after)}"
 
 
 def signal_window_sql(signal: Signal, before: Duration = 0, after: Duration = 0) -> str:
