@@ -395,6 +395,7 @@ class OutageDetector(Detector[Rule]):
 
     observes: ClassVar[Sequence[Kind]] = ("exposure", "outcome")
     reads = "exposure"
+    reads_unit_events = True
     columns = REQUEST_COLUMNS
 
     @property
@@ -404,10 +405,6 @@ class OutageDetector(Detector[Rule]):
     @property
     def outcomes_key(self) -> object:
         return self.contract, self.call_event
-
-    @property
-    def reads_unit_events(self) -> bool:
-        return True
 
     def shrink(self, observations: CallEvents, now: Instant) -> CallEvents:  # noqa: ARG002
         return observations.without_foreign_bills()

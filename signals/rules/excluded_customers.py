@@ -41,6 +41,7 @@ class ExcludedCustomersDetector(FailureRateDetector):
     """None stands for the users who are in segments, but not in the flag's `eligibleSegment`."""
 
     target = None
+    reads_unit_events = False
 
     @property
     def segment(self) -> str:
@@ -60,10 +61,6 @@ class ExcludedCustomersDetector(FailureRateDetector):
     @property
     def outcomes_key(self) -> object:
         return self
-
-    @property
-    def reads_unit_events(self) -> bool:
-        return False
 
     def scope(self, variation: str | None, segment: str | None = None) -> SignalScope:  # noqa: ARG002
         return super().scope(variation, self.segment)

@@ -93,11 +93,8 @@ class SevereIssueDetector(Detector[GuardrailRule]):
     kind = "severe_issue"
     lookback = QUIET_PERIOD + max(ROLLBACK_LOOKBACK, LOOKBACK)
     reads_tables = True
+    keeps_unit_ids = False  # every report counts, whichever units are sampled
     columns = _COLUMNS
-
-    @property
-    def keeps_unit_ids(self) -> bool:
-        return False  # every report counts, whichever units are sampled
 
     def observe_nothing(self) -> FindingArrays:
         return FindingArrays.empty()
