@@ -15,7 +15,7 @@ from readout.format import join_names, round_significant
 from readout.live_result import ProvisionalMetric
 from readout.observe.candidates import CandidateReader
 from readout.observe.data_quality import records
-from readout.observe.data_quality.equal_events import count_equal_events
+from readout.observe.data_quality.equal_events import with_equal_events
 from readout.observe.data_quality.relay import with_relay_losses
 from readout.observe.live.values import read_provisional_metrics
 from readout.observe.metadata import FlagMetadata
@@ -65,8 +65,7 @@ def add_comparison(
 
     losses, gap_notes = records.read_losses(population, entered)
     if entered:
-        equal = count_equal_events(population, entered)
-        losses = replace(losses, equal_events=equal.dropped, counted_equal_events=equal.counted)
+        losses = with_equal_events(losses, population, entered)
     if metadata.relay and entered:
         losses = with_relay_losses(losses, metadata.relay, population, entered)
     provisional = read_provisional_metrics(population)

@@ -2,8 +2,10 @@
 
 # ruff: noqa: S608 - our own SQL
 
-from typing import Final, NamedTuple
+from dataclasses import replace
+from typing import Final
 
+from readout.observed import RecordLosses
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.kernel.duplicates import COPY_KEY_SQL, PLAIN_CHECKSUM_SQL
 from unit_metrics.kernel.spans import TimeSpan
@@ -37,17 +39,12 @@ _WITHOUT_FLAG: Final = f"""
 """
 
 
-class EqualEvents(NamedTuple):
-    """How many events without an ID equal an earlier event."""
+def with_equal_events(losses: RecordLosses, population: ExperimentPopulation, entered: TimeSpan) -> RecordLosses:
+    """Add the equal events since the first entry: among the flag's events, and those without a flag that it reads.
 
-    dropped: int
-    """With a timestamp, they are copies."""
-    counted: int
-    """Without a timestamp, they all count. This has only outcomes that a metric reads, and no rerouted records."""
-
-
-def count_equal_events(population: ExperimentPopulation, entered: TimeSpan) -> EqualEvents:
-    """Count them since the first entry: among the flag's events, and those without a flag that it reads."""
+    With a timestamp, they are dropped as copies. Without a timestamp, they all count; that number has only outcomes
+    that a metric reads, and no rerouted records.
+    """
     contract = population.history.contract
     names = sorted({metric.event for metric in contract.plain_metrics if metric.event})
     chosen = {"names": names, "since": entered.since}
@@ -55,4 +52,7 @@ def count_equal_events(population: ExperimentPopulation, entered: TimeSpan) -> E
     counts = population.reader.query(_WITH_FLAG, chosen | {"flag_key": contract.flag_key})
     if names and any(file.table == "unit_events" for file in population.reader.whole.snapshot.files):
         counts += population.reader.undivided.query(_WITHOUT_FLAG, chosen)
-    return EqualEvents(sum(dropped for dropped, _ in counts), sum(counted for _, counted in counts))
+
+    dropped = sum(count for count, _ in counts)
+    counted = sum(count for _, count in counts)
+    return replace(losses, equal_events=dropped, counted_equal_events=counted)
