@@ -108,7 +108,7 @@ def _observe_experiment(
         routes=dict(contract.variations),
         untested=[*history.untested_candidates()],
         phase=history.phase_at(now_us),
-        signals=[*observe_signals(reader, history, metadata.signals, metadata.reviews, now_us)],
+        signals=[*observe_signals(reader, history, metadata, now_us)],
         is_superseded=history.span.until != ALL_TIME.until,
         experiments=[*timeline.list_experiments(history, reader.flag.snapshot.time_limits[1])],
         imported=metadata.imported,

@@ -60,7 +60,7 @@ def refresh_present(lake: str, comparison: ObservedComparison, now: datetime) ->
                 earlier,
                 refreshed_at=now.astimezone(UTC),
                 is_outdated=earlier.is_outdated or history.contract.text != earlier.contract,
-                signals=[*observe_signals(reader, history, metadata.signals, metadata.reviews, to_microseconds(now))],
+                signals=[*observe_signals(reader, history, metadata, to_microseconds(now))],
                 timeline=with_present_steps(earlier.timeline, history, metadata.steps),
                 candidates={name: _with_present_traffic(earlier, name, history) for name in earlier.candidates},
             )

@@ -1,6 +1,6 @@
 """Selects the rollback signals that concern an experiment."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 
 from contracts.durations import Instant
 from contracts.flag_files.fields import (
@@ -16,6 +16,7 @@ from contracts.flag_files.fields import (
 )
 from contracts.times import to_datetime
 from readout.format import to_second
+from readout.observe.metadata import FlagMetadata
 from readout.observed import (
     FAILURE_RATE,
     FALLBACK_RATE,
@@ -29,13 +30,9 @@ from unit_metrics.tasks.reader import SnapshotReader
 
 
 def observe_signals(
-    reader: SnapshotReader,
-    history: ExperimentHistory,
-    signals: Sequence[Signal],
-    reviews: Mapping[str, IssueReview],
-    now: Instant,
+    reader: SnapshotReader, history: ExperimentHistory, metadata: FlagMetadata, now: Instant
 ) -> Iterator[ObservedSignal]:
-    """Yield the flag's signals as they were at a time, the newest first. `signals` has the oldest first.
+    """Yield the flag's signals as they were at a time, the newest first.
 
     A signal from before the experiment is left out, unless it still holds the release, that is, blocks its next step.
     The loser of an earlier release holds nothing, also after it has left the flag file.
@@ -43,11 +40,11 @@ def observe_signals(
     ever_retired = {name for version in history.contracts for name in version.flag.retired}
     removed = ever_retired - {*history.contract.variations}
     earlier_losers = {*history.contract.flag.retired, *removed} - {*history.contract.allocation}
-    for signal in reversed(signals):
+    for signal in reversed(metadata.signals):
         if signal.time > min(now, history.span.until) or signal.variation in earlier_losers:
             continue
 
-        review = reviews.get(signal.id)
+        review = metadata.reviews.get(signal.id)
         holds = _holds_release(signal, review, reader, history, now)
         if holds or signal.time >= history.span.since:
             yield ObservedSignal(
