@@ -14,7 +14,7 @@ from typing import Final, Literal
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.margins import DEFAULT_MARGIN
-from contracts.metrics.traits import counts_single_yes, is_declared_optional, omissible_field
+from contracts.metrics.traits import counts_single_yes, is_declared_optional
 from contracts.wire.spellings import call_field
 from readout.decide.comparison import MetricComparison, declared_margin
 from readout.decide.optional_values import response_rates
@@ -36,10 +36,6 @@ class Omission:
     use: ControlAndCandidate[FieldUse]
     only_in: int | None = None
     """The index of the variation without zeros, if the other variation has some."""
-
-    @property
-    def field(self) -> str | None:
-        return omissible_field(self.metric)
 
     @property
     def is_certain(self) -> bool:

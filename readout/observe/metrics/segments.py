@@ -9,7 +9,7 @@ import numpy as np
 
 from contracts.flag_files.exclusions import AttributeValue, Exclusion
 from readout.observe.metrics.samples import Subset
-from sinks.formats.arrays import Booleans, Integers, Rows
+from sinks.formats.arrays import Integers, Rows
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.history import ExperimentHistory
@@ -115,13 +115,6 @@ def count_values(group: UnitGroup, attribute: str, rows: Rows) -> dict[str | Non
     return {column.values[code]: count for code, count in enumerate(counts) if count}
 
 
-def has_value(group: UnitGroup, attribute: str, value: str | None) -> Booleans:
-    """Return which units have this value of an attribute."""
-    column = group.attribute(attribute)
-    is_equal: Booleans = column.codes == (column.values.index(value) if value in column.values else -1)
-    return is_equal
-
-
 def _segments_by_value(attribute: str, units: Mapping[str | None, int]) -> Iterator[Segment]:
     """Yield the segments of an attribute's most frequent values; none if no unit has the attribute."""
     titles = {value: _NO_VALUE if value is None else value for value in units}
@@ -163,7 +156,9 @@ def count_members(group: UnitGroup, subsets: Sequence[Subset]) -> list[int]:
 
 
 def _rows_with_value(group: UnitGroup, attribute: str, value: str | None) -> Integers:
-    return np.flatnonzero(has_value(group, attribute, value))
+    column = group.attribute(attribute)
+    code = column.values.index(value) if value in column.values else -1
+    return np.flatnonzero(column.codes == code)
 
 
 def _rows_in(group: UnitGroup, name: str) -> Integers:
