@@ -514,6 +514,10 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
         return self.refreshed_at or self.as_of
 
     @property
+    def has_several_candidates(self) -> bool:
+        return len(self.next_steps) > 1
+
+    @property
     def silence(self) -> PipelineProblem | None:
         """The problem that the exposures of a served variation have stopped."""
         problem = self.pipeline_problem

@@ -98,7 +98,7 @@ def describe_weighting(readout: FullReadout) -> Iterator[str]:
 
 def name_in_sentence(readout: FullReadout, row: MetricRow) -> str:
     """Return a metric's name, with the candidate if there are several."""
-    return f"{plain(row.name)} with {row.variation}" if len(readout.proposals) > 1 else plain(row.name)
+    return f"{plain(row.name)} with {row.variation}" if readout.has_several_candidates else plain(row.name)
 
 
 def _describe_confidence(rows: Sequence[MetricRow]) -> Iterator[str]:

@@ -172,11 +172,10 @@ def _comparison(readout: FullReadout, width: int) -> Iterator[RenderableType]:
 
 def _undecided_table(readout: FullReadout) -> Iterator[Table]:
     """Yield the table of the metrics that a decision waits for, if there are any."""
-    has_several_candidates = len(readout.proposals) > 1
     table = make_table(undecided_words.undecided_title(readout), readout.control, "worst case", "limit")
     table.add_column("verdict expected", no_wrap=True)
     for row, could_be, allowed, expected in undecided_words.undecided_metrics(readout):
-        name = metric_label(row) + (f", {row.variation}" if has_several_candidates else "")
+        name = metric_label(row) + (f", {row.variation}" if readout.has_several_candidates else "")
         table.add_row(Text(name), format_value(row.control_value, row), could_be, allowed, expected)
     if table.rows:
         yield table
@@ -202,9 +201,8 @@ def _proofs(readout: FullReadout) -> Table:
     table = Table.grid(padding=(0, 2))
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)
-    has_several_candidates = len(readout.proposals) > 1
     for proof in readout.proofs:
-        name = words.PROOF_NAMES[proof.name] + (f", {proof.variation}" if has_several_candidates else "")
+        name = words.PROOF_NAMES[proof.name] + (f", {proof.variation}" if readout.has_several_candidates else "")
         status = words.proof_status(readout, proof)
         text = Text(safe_text(proof.text), "dim" if status in {"shown", "unchecked"} else "")
         table.add_row(Text(name), Text(words.PROOFS[status], _PROOF_STYLES[status]), text)

@@ -57,8 +57,7 @@ def make_table(*columns: str) -> Table:
 def metrics_table(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     """Yield the table of a readout's metrics in the widest layout that fits, its legend and its footnotes."""
     scale = MarginScale(readout.metrics, readout.metrics)
-    has_several_candidates = len(readout.proposals) > 1
-    if has_several_candidates:
+    if readout.has_several_candidates:
         build = partial(_multi_candidate_table, readout, scale)
         layouts = _MULTI_CANDIDATE_LAYOUTS
     else:

@@ -244,9 +244,8 @@ def harmed_segments(readout: FullReadout) -> list[tuple[str, str, str]]:
 
 def describe_segments(readout: FullReadout) -> str:
     """Say in which segments a variation is worse than control, or that no segment is."""
-    has_several_candidates = len(readout.proposals) > 1
     names = [
-        f"{attribute} {value} with {variation}" if has_several_candidates else f"{attribute} {value}"
+        f"{attribute} {value} with {variation}" if readout.has_several_candidates else f"{attribute} {value}"
         for attribute, value, variation in harmed_segments(readout)
     ]
     if names:

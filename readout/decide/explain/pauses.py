@@ -68,7 +68,7 @@ def pause_headline(readout: FullReadout) -> str:
     if kind == "trade_off":
         return "Your choice: " + "; ".join(_summarise_trade_off(readout, name) for name in names)
     if kind == "doubt":
-        subject = f" on {join_names(names)}" if len(readout.next_steps) > 1 else ""
+        subject = f" on {join_names(names)}" if readout.has_several_candidates else ""
         return f"No verdict{subject} until {_end_of_doubt(readout, names[0])}"
     return f"{'Do not roll out' if readout.imported else 'Pause the rollout of'} {join_names(names)}"
 
@@ -91,7 +91,7 @@ def describe_accepted_prices(readout: FullReadout) -> list[str]:
     """Name the guardrails on which a winner is worse, but within the margin."""
     prices = [
         f"{plain(row.name)} ({change(row)}, margin {row.margin})"
-        + (f" with {row.variation}" if len(readout.next_steps) > 1 else "")
+        + (f" with {row.variation}" if readout.has_several_candidates else "")
         for row in readout.metrics
         if readout.next_steps[row.variation] in {"expand", "make_default"}
         if row.role == "guardrail" and row.verdict == "as_good" and shown_difference(row) == "worse"

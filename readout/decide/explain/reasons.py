@@ -21,11 +21,10 @@ def reasons(readout: FullReadout) -> list[str]:
     Only candidates with that step are included. If there are several candidates, a name precedes their reasons.
     """
     sentences = shared_reasons(readout)
-    has_several_candidates = len(readout.next_steps) > 1
     headlined_first = sorted(readout.next_steps, key=lambda name: kind_of(readout, name) != pause_kind(readout))
     for name in headlined_first:
         own_reasons = variation_reasons(readout, name) if readout.next_steps[name] == readout.next_step else []
-        if own_reasons and has_several_candidates:
+        if own_reasons and readout.has_several_candidates:
             own_reasons[0] = f"{name}: {own_reasons[0]}"
         sentences += own_reasons
     return sentences

@@ -151,7 +151,7 @@ def _comparison_variables(readout: FullReadout, plots: ReleasePlots | None) -> d
     part_titles = _TITLES | {f"settings.{name}": name for name in settings}
     unequal_incidents = [check for check in readout.checks if not check.ok and check.name in INCIDENTS]
     return {
-        "several": len(readout.proposals) > 1,
+        "several": readout.has_several_candidates,
         "metrics": [[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
         "scale": MarginScale(readout.metrics, readout.metrics),
         "segments": [[*rows] for _, rows in groupby(readout.segments_by_metric, key=lambda row: row.name)],
