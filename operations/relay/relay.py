@@ -26,7 +26,7 @@ from contracts.records import TopicOffsets
 from contracts.text.one_line import safe_text
 from contracts.times import to_microseconds
 from contracts.wire.markers import DELETED_MARKER
-from operations.relay.continuity import check_destination, destination_of, other_topics_error
+from operations.relay.continuity import check_destination, destination_of, finds_relayed_events, other_topics_error
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import ReadRecord, RelayPublisher, TopicTally
 from operations.relay.source_ends import SourceEnds, TopicEnds
@@ -242,15 +242,18 @@ class Relay:
     def _report_missing_offsets(self, topics: Mapping[str, TopicOffsets]) -> None:
         """Say that the group's offsets may have expired, as they do after a week without a relay.
 
-        Nobody can tell then whether the records that Kafka has deleted were relayed. So each such topic gets a dead
-        letter that asks for a person, but counts as no loss.
+        Nobody can tell then whether the records that Kafka has deleted were relayed. So if a relay is known to have
+        run, each such topic gets a dead letter that asks for a person, but counts as no loss.
         """
         log.warning(
             "the group %s has no offsets, so this relay starts at the oldest records; if a relay has run before, "
-            "its offsets have expired or were deleted, and its events are published again and count once",
+            "its offsets are gone, records may have expired unread, and the others are published again and count once",
             relay_group(self._settings),
         )
-        reason = "earlier offsets of the relay are gone, if it had any, so records may have expired unread"
+        if not finds_relayed_events(self._settings):
+            return
+
+        reason = "earlier offsets of the relay are gone, so records may have expired unread"
         for name, topic in topics.items():
             number, first = max(topic.first.items(), key=itemgetter(1))
             if first:

@@ -406,21 +406,30 @@ def test_a_running_relay_stops_when_a_topic_is_replaced(relayed):
 
 
 @pytest.mark.nightly
+def test_a_first_start_has_no_dead_letter_although_an_administrator_has_created_their_topic(relayed):
+    name = relay_dead_letter_topic(relayed.settings)
+    relayed.admin.create_topics([NewTopic(name, 1, 1)])[name].result()
+    until(lambda: offsets_of(relayed.admin, [name]))
+    relayed.publish(relayed.settings.outcomes_topic, [{"event": "done", "unitId": "of a service"}])
+    assert not relay_after_expiry(relayed, relayed.source("calls", CALLS, partitions=1))
+
+
+def relay_after_expiry(relayed, topic):
+    relayed.publish(topic, map(call, range(3)))
+    end = offsets_of(relayed.admin, [topic])[topic].end[0]
+    [deletion] = relayed.admin.delete_records([TopicPartition(topic, 0, end - 1)]).values()
+    deletion.result()
+    return relayed.relay_to_end()[topic].dead_letters
+
+
+@pytest.mark.nightly
 def test_a_relay_says_that_its_offsets_are_gone_unless_it_is_new(relayed, caplog):
     topic = relayed.source("calls", CALLS, partitions=1)
-
-    def relay_after_expiry():
-        relayed.publish(topic, map(call, range(3)))
-        end = offsets_of(relayed.admin, [topic])[topic].end[0]
-        [deletion] = relayed.admin.delete_records([TopicPartition(topic, 0, end - 1)]).values()
-        deletion.result()
-        return relayed.relay_to_end()[topic].dead_letters
-
-    assert not relay_after_expiry()
+    assert not relay_after_expiry(relayed, topic)
     assert "has no offsets" not in caplog.text
 
     retire_relay(relayed.settings)  # deletes the group, as Kafka does after a week
-    [reason] = relay_after_expiry()
+    [reason] = relay_after_expiry(relayed, topic)
     assert "records may have expired unread" in reason
     assert "has no offsets" in caplog.text
     assert not relayed.relay_to_end()[topic].dead_letters
