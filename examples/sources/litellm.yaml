@@ -1,8 +1,8 @@
 # LiteLLM's standard logging payload: one record per attempt of a call. Prompts and answers are not mapped.
 # Callers name the assignment in their request: metadata: {flagKey: …, variation: …, unitId: …}
 # An agent adds userRequestId, with the same value in all calls for one request of a user. Make it a UUID, because a
-# turn's number or a session's ID would merge requests. A router outside the proxy needs it too, or each of its
-# retries and fallbacks is a request of its own.
+# turn's number or a session's ID would merge requests. Outside the proxy, callers that give LiteLLM a session's ID
+# need it too.
 # The names of the events and fields are those of the file from `evidence init`.
 topic: litellm.logs
 
@@ -20,8 +20,12 @@ x-attempt: &attempt
   <<: *names
   timestamp: startTime
   traceId: trace_id
-  # The trace cannot stand for the request: LiteLLM puts a session's ID there, if the caller has sent one.
-  userRequestId: [metadata.requester_metadata.userRequestId, litellm_call_id]
+  userRequestId: metadata.requester_metadata.userRequestId
+# Outside the proxy, LiteLLM's retries and fallbacks share only the trace. In the proxy they share the call's ID, and
+# the trace is a session's ID if the caller has sent one.
+x-in-library: &in_library {<<: *assigned, metadata.user_api_key_request_route: null}
+x-in-proxy: &in_proxy {<<: *assigned, metadata.user_api_key_request_route: {not: null}}
+x-by-call: &by_call {userRequestId: [metadata.requester_metadata.userRequestId, litellm_call_id]}
 x-ending: &ending
   <<: *names
   timestamp: endTime
@@ -43,19 +47,23 @@ x-free-models: &free_models [our-free-model]
 
 events:
   # With `models` in the flag file, an answer of another model counts as a fallback.
-  - kind: exposure
-    where: {<<: *assigned, status: {not: failure}}
+  - &answer
+    kind: exposure
+    where: {<<: *in_library, status: {not: failure}}
     set: {event: model_called, assignmentUnit: user, failed: false}
-    fields: {<<: *attempt, modelRoute: model}
+    fields: &answer_fields {<<: *attempt, modelRoute: model}
+  - {<<: *answer, where: {<<: *in_proxy, status: {not: failure}}, fields: {<<: [*by_call, *answer_fields]}}
 
   # A failure may be logged under the gateway's alias, which is no model.
-  - kind: exposure
-    where: {<<: *assigned, status: failure}
+  - &failure
+    kind: exposure
+    where: {<<: *in_library, status: failure}
     set: {event: model_called, assignmentUnit: user, failed: true}
-    fields:
+    fields: &failure_fields
       <<: *attempt
       modelRoute: {from: model, unless: model_group}
       errorType: [error_information.error_class, error_information.error_code]
+  - {<<: *failure, where: {<<: *in_proxy, status: failure}, fields: {<<: [*by_call, *failure_fields]}}
 
   # A cache hit repeats the tokens of the stored answer, but is free.
   - kind: outcome

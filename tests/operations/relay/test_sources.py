@@ -132,9 +132,19 @@ def test_a_failure_in_litellm_has_its_cause_and_not_the_alias(model, route):
     assert (exposure.model_route, exposure.error_type) == (route, "RateLimitError")
 
 
-def test_turns_of_a_session_in_litellm_are_separate_requests():
+@pytest.mark.parametrize("status", ["success", "failure"])
+def test_attempts_of_litellms_router_outside_the_proxy_are_one_request_by_their_trace(status):
+    logged = call_log(status=status, litellm_call_id="one per attempt")
+    logged["metadata"]["user_api_key_request_route"] = None
+    exposure, _ = valid_events("litellm", logged)
+    assert (exposure.user_request_id, exposure.trace_id) == (None, "trace-1")
+
+
+@pytest.mark.parametrize("status", ["success", "failure"])
+def test_turns_of_a_session_in_litellm_are_separate_requests(status):
     def request_of(call_id, **caller):
-        logged = call_log(trace_id="a session", litellm_call_id=call_id)
+        logged = call_log(status=status, trace_id="a session", litellm_call_id=call_id)
+        logged["metadata"]["user_api_key_request_route"] = "/chat/completions"
         logged["metadata"]["requester_metadata"] |= caller
         return valid_events("litellm", logged)[0].user_request_id
 
