@@ -5,6 +5,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { AiSdk, type Middleware } from "./ai-sdk.ts";
 import { type Assignment, type Assignments, asList, type Id, promisedRoute } from "./assignments.ts";
+import { watchEndpoints } from "./endpoints.ts";
 import { finishReason } from "./errors.ts";
 import * as events from "./events.ts";
 import { unfinished } from "./exit.ts";
@@ -67,6 +68,7 @@ export class Evidence {
     this.#pricing = new Pricing(prices);
     this.#idleMs = idleMs;
     this.#waitUntil = waitUntil;
+    watchEndpoints(() => this.#current.getStore());
   }
 
   /**

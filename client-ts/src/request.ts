@@ -37,6 +37,8 @@ export class Request {
   isReported = false;
   /** Whether the service has reported an answer, with or without its usage. */
   isExecuted = false;
+  /** Whether a model's endpoint was called after the latest known call. */
+  hasUnreportedCall = false;
   isCached = false;
   fellBack = false;
   /** The reply that the user gets, unless the service has reported another route since. */
@@ -115,6 +117,7 @@ export class Request {
   #append(reply: Reply, beganAt?: number): void {
     reply.beganAt = beganAt ?? this.#calls.at(-1)?.endedAt ?? this.startedAt;
     this.#calls.push(reply);
+    this.hasUnreportedCall = false;
   }
 
   report(route: Route): void {
@@ -141,7 +144,7 @@ export class Request {
   failHandler(error: unknown): void {
     const isOfAnswer = this.#answer?.failed || this.#answer?.isComplete === false;
     const hasAnswered = this.isExecuted || this.replies.step.some((reply) => !reply.failed);
-    const isOfService = this.seesAllCalls || (hasAnswered && !isFromModel(error));
+    const isOfService = this.seesAllCalls || (hasAnswered && !this.hasUnreportedCall && !isFromModel(error));
     const isNewCall = !(this.#isProblemListed || isOfService || isOfAnswer || isAbort(error));
     if (isNewCall || finishReason(error)) this.failCall("step", error);
     else this.fail(error);

@@ -75,6 +75,7 @@ export class Run {
     const request = this.#request;
     request.report({ ...request.route, ...route });
     request.isExecuted = true;
+    request.hasUnreportedCall = false;
     if (usage) {
       const reply = request.add("step");
       reply.usage = { model: request.route.modelRoute, ...usage };

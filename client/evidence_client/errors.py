@@ -24,6 +24,15 @@ _MODEL_URL: Final = re.compile(
 )
 _TRANSPORTS: Final = ("openai._base_client", "anthropic._base_client", "google.genai._api_client", "ollama._client")
 """The modules in which SDKs wait for a model's response."""
+_THREAD_WAITS: Final = (
+    "concurrent.futures._base.result",
+    "concurrent.futures._base.as_completed",
+    "multiprocessing.pool.get",
+    "asyncio.threads.to_thread",
+    "asyncio.tasks.wait_for",  # it is the innermost frame if it waits for a bare future, as of `run_in_executor`
+    "anyio._backends._asyncio.run_sync_in_worker_thread",
+)
+"""The functions that wait for another thread."""
 
 _MARK: Final = "_evidence_request"
 
@@ -38,7 +47,7 @@ def finish_reason(error: BaseException | None) -> str | None:
 
 
 def is_from_model(error: BaseException) -> bool:
-    """Return whether this error, or its cause, shows that a model call has failed."""
+    """Return whether this error, or its cause, stands for a failed model call."""
     for link in (error, error.__cause__):
         if getattr(link, "operation_name", None) in _BEDROCK_CALLS or _has_model_url(link) or _has_cut_call(link):
             return True
@@ -57,10 +66,16 @@ def _has_model_url(error: BaseException | None) -> bool:
 
 
 def _has_cut_call(error: BaseException | None) -> bool:
-    """Return whether this is the cause of asyncio's `TimeoutError`, and the task was waiting for a model."""
-    if error is None or type(error).__name__ != "CancelledError":
+    """Return whether this error, such as a deadline, has ended the wait for a model or for another thread.
+
+    Nothing shows what that thread was doing. It counts as a model call, so that a slow model's timeouts are not hidden.
+    """
+    if error is None or type(error.__cause__).__name__ == "CancelledError":  # only that cause shows what was awaited
         return False
-    return any(frame.f_globals.get("__name__") in _TRANSPORTS for frame, _ in traceback.walk_tb(error.__traceback__))
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    if any(frame.f_globals.get("__name__") in _TRANSPORTS for frame in frames):
+        return True
+    return any(f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}" in _THREAD_WAITS for frame in frames[-1:])
 
 
 def identify(error: BaseException | None) -> tuple[int, type]:

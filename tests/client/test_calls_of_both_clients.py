@@ -3,6 +3,8 @@
 import asyncio
 import json
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import NamedTuple
@@ -244,6 +246,49 @@ def test_a_deadline_after_an_answer_is_a_call_if_it_ends_the_wait_for_a_model(wa
             await (client.chat.completions.create(model="large", messages=[]) if waits_for == "model" else hang())
 
     assert describe(outcome_in_python(service)["evidence.calls"]).replace("?", "") == calls
+
+
+async def wait_for_future(pool, hang):
+    pool.submit(hang).result(timeout=0.01)
+
+
+async def wait_for_thread(_, hang):
+    await asyncio.wait_for(asyncio.to_thread(hang), 0.01)
+
+
+async def wait_for_executor(pool, hang):
+    await asyncio.wait_for(asyncio.get_running_loop().run_in_executor(pool, hang), 0.01)
+
+
+async def time_out_in_database(pool, _):
+    def query():
+        raise TimeoutError
+
+    pool.submit(query).result()
+
+
+async def wait_for_database(*_):
+    await asyncio.wait_for(asyncio.Event().wait(), 0.01)
+
+
+@pytest.mark.parametrize(
+    ("wait", "is_call"),
+    [
+        *((wait, True) for wait in (wait_for_future, wait_for_thread, wait_for_executor)),
+        *((wait, False) for wait in (time_out_in_database, wait_for_database)),
+    ],
+)
+def test_a_deadline_after_an_answer_is_a_call_if_it_ends_the_wait_for_a_thread(wait, is_call):
+    async def service(run):
+        await play(run, "answered", "tool_call")
+        is_over = threading.Event()
+        with ThreadPoolExecutor() as pool:
+            try:
+                await wait(pool, is_over.wait)
+            finally:
+                is_over.set()
+
+    assert describe(outcome_in_python(service)["evidence.calls"]) == (f"large, {TIMEOUT}" if is_call else "large")
 
 
 def test_a_deadline_within_a_stream_fails_that_call_and_no_other():

@@ -1,0 +1,47 @@
+/** After an answer, an error is a failed call if the run has called a model's endpoint since. */
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer, get } from "node:http";
+import type { AddressInfo } from "node:net";
+import { after, test } from "node:test";
+import { Evidence, MemoryPublisher } from "../src/index.ts";
+
+const assignment = { flagKey: "route", unitId: "u", variation: "candidate", assignmentUnit: "user" };
+const MODEL = "/v1/chat/completions";
+
+const server = createServer((request, response) => {
+  if (request.url?.endsWith("?reset")) request.socket.destroy();
+  else if (request.url?.endsWith("?hang")) server.emit("hanging");
+  else response.writeHead(request.url?.endsWith("?busy") ? 503 : 200).end();
+}).listen(0, "127.0.0.1");
+await once(server, "listening");
+const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+after(() => server.close().closeAllConnections());
+
+const FAULTS: Record<string, (url: string) => Promise<unknown>> = {
+  "a broken connection": (url) => fetch(`${url}?reset`),
+  "an error status": (url) => fetch(`${url}?busy`).then(({ status }) => Promise.reject(new Error(`HTTP ${status}`))),
+  "a deadline": (url) => {
+    const deadline = once(server, "hanging").then(() => Promise.reject(new Error("too slow")));
+    return Promise.race([fetch(`${url}?hang`), deadline]);
+  },
+  "an error of node:http": (url) => once(get(`${url}?reset`), "response"),
+};
+
+for (const [name, fail] of Object.entries(FAULTS))
+  for (const path of [MODEL, "/orders"])
+    test(`${name} at ${path} is listed only for a model`, async () => {
+      const published = new MemoryPublisher();
+      const answering = new Evidence(published).run(assignment, async (run) => {
+        await fetch(origin + MODEL);
+        run.executed({ modelRoute: "large" }, { cost: 1 });
+        await fail(origin + path);
+      });
+      await assert.rejects(answering);
+      const calls = (published.outcomes[0] as Record<string, unknown>)["evidence.calls"] as { ending?: string }[];
+      assert.deepEqual(
+        calls.map((call) => call.ending),
+        path === MODEL ? [undefined, "failed"] : [undefined],
+      );
+    });
