@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka import Message as Record
@@ -86,7 +86,6 @@ BATCH: Final = 100  # events produced between two polls: 0.3 ms in which other t
 REFUSED_LOGIN_S: Final = 120.0  # how long events wait while logins are refused; a cluster may only throttle them
 LOGIN_GAP_S: Final = 60.0  # refusals that are further apart are unrelated; librdkafka tries every ten seconds
 STUCK_S: Final = 15.0  # how long later events may overtake the oldest; librdkafka reconnects to a broker within 10 s
-NEARLY_FULL: Final = 0.95
 PURGE_S: Final = 0.5  # the timeout for the delivery reports of purged events, which usually take 10 ms
 
 REASONS: Final[Mapping[int, DropReason]] = {
@@ -105,6 +104,14 @@ class Purge:
 
     ends_sender: bool
     is_done: bool = False
+
+
+class Stall(NamedTuple):
+    """A time in which the oldest events are stuck, while later events get through."""
+
+    since: float
+    earlier_refusals: int
+    """How many events a full queue had refused before."""
 
 
 class KafkaPublisher(Publisher):
@@ -307,7 +314,7 @@ class SenderLoop:
         self._pid = os.getpid()
         self._round = 0  # counts the calls of `_run_once`
         self._in_flight: OrderedDict[int, int] = OrderedDict()  # by round: how many events have no delivery report yet
-        self._overtaken_at: float | None = None  # since when only events of later rounds than the oldest get through
+        self._stall: Stall | None = None
         self._purged: list[tuple[int, Message]] = []  # events that the producer has given back, with their times
         self._has_answers = False  # whether a broker has accepted or refused any event of this producer
         self._refused_logins: tuple[float, float] | None = None  # the first and the last time of a series
@@ -355,17 +362,18 @@ class SenderLoop:
         return True
 
     def _make_room(self) -> None:
-        """Drop the oldest quarter of a nearly full queue if its oldest events are stuck, while later ones get through.
+        """Drop the oldest events of a full queue if they are stuck, while later events get through.
 
-        Otherwise the events of one partition without a leader would fill the queue, and block all topics.
+        Otherwise the events of one partition without a leader would block all topics. It drops as many events as the
+        queue has refused during the stall, and at most a quarter, so a short overflow loses little.
         """
-        is_stuck = self._overtaken_at is not None and time.monotonic() - self._overtaken_at >= STUCK_S
-        if not is_stuck or self._ledger.fullness() < NEARLY_FULL:
+        stall = self._stall
+        if stall is None or not self._ledger.is_full or time.monotonic() - stall.since < STUCK_S:
             return
 
         unsent = self._take_back()
-        self._overtaken_at = None
-        count = math.ceil(len(unsent) / 4)
+        self._stall = stall._replace(since=time.monotonic())
+        count = min(self._ledger.refusals - stall.earlier_refusals, math.ceil(len(unsent) / 4))
         self._drop(unsent[:count], "queue_full", "a partition has stopped accepting events; check its leader")
         self._queue.extendleft(reversed(unsent[count:]))
 
@@ -422,9 +430,9 @@ class SenderLoop:
 
     def _on_delivery(self, its_round: int, error: KafkaError | None, record: Record) -> None:
         if its_round == next(iter(self._in_flight)):
-            self._overtaken_at = None
+            self._stall = None
         elif error is None:
-            self._overtaken_at = self._overtaken_at or time.monotonic()
+            self._stall = self._stall or Stall(time.monotonic(), self._ledger.refusals)
         self._in_flight[its_round] -= 1
         if not self._in_flight[its_round]:
             del self._in_flight[its_round]
@@ -446,7 +454,7 @@ class SenderLoop:
 
     def _on_error(self, error: KafkaError) -> None:
         if error.code() == BROKERS_DOWN:
-            self._overtaken_at = None
+            self._stall = None
         if error.code() == LOGIN_REFUSED:
             now = time.monotonic()
             first, last = self._refused_logins or (now, now)

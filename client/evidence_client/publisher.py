@@ -82,22 +82,21 @@ class DeliveryLedger:
         self._skipped: Counter[SkipReason] = Counter()
         self._unreported: dict[DropReason | SkipReason, tuple[int, str]] = {}
         self._reported_at = -REPORT_S
+        self.refusals = 0  # the events that did not fit into the queue
+        self.is_full = False  # whether an event did not fit, and none has left the queue since
 
     def admit(self, size: int) -> bool:
         """Record an event of this size as queued, unless the queue is full; return whether it was queued."""
         max_messages, max_bytes = self._limits
         with self._lock:
             if self._queued >= max_messages or self._queued_bytes + size > max_bytes:
+                self.refusals += 1
+                self.is_full = True
                 return False
             self._recorded += 1
             self._queued += 1
             self._queued_bytes += size
             return True
-
-    def fullness(self) -> float:
-        """Return the share of the queue that is in use, from 0 to 1."""
-        max_messages, max_bytes = self._limits
-        return max(self._queued / max_messages, self._queued_bytes / max_bytes)
 
     def acknowledge(self, size: int) -> None:
         """Count a queued event of that size as acknowledged."""
@@ -105,6 +104,7 @@ class DeliveryLedger:
             self._queued -= 1
             self._queued_bytes -= size
             self._acknowledged += 1
+            self.is_full = False
 
     def fail(self, size: int, reason: DropReason, why: str) -> None:
         """Count a queued event of that size as dropped."""
@@ -112,6 +112,7 @@ class DeliveryLedger:
             self._queued -= 1
             self._queued_bytes -= size
             self._dropped[reason] += 1
+            self.is_full = False
             self._note(reason, why)
 
     def drop(self, reason: DropReason, why: str) -> bool:

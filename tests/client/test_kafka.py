@@ -10,6 +10,7 @@ import uuid
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from types import SimpleNamespace
+from functools import partial
 from typing import Any, Final, NoReturn, Self
 
 import pytest
@@ -200,18 +201,32 @@ def test_a_partition_without_a_leader_does_not_block_the_others(monkeypatch: pyt
     with mock_brokers(["exposures", "outcomes"], [], 0, without_leader=["exposures"]) as bootstrap:
         publisher = KafkaPublisher({"bootstrap.servers": bootstrap}, max_messages=20)
 
-        def has_room_after_a_healthy_event() -> bool:
+        def send_healthy_event() -> None:
             """Only an event that gets through shows that the others are stuck."""
             acknowledged = publisher.counts().acknowledged
-            assert publisher.publish(message(acknowledged))
+            until(lambda: publisher.publish(message(acknowledged)))
             until(lambda: publisher.counts().acknowledged > acknowledged)
-            return publisher.counts().queued < 19
 
-        for _ in range(40):
+        for number in range(1, 41):
             assert publisher.publish(Message("exposure", b"stuck", b"{}"))
-            until(has_room_after_a_healthy_event)
+            send_healthy_event()
+            assert bool(publisher.counts().dropped) == (number >= 20)  # nothing is lost until the queue is full
         assert set(publisher.counts().dropped) == {"queue_full"}
         assert publisher.close(0) > 10
+
+
+@pytest.mark.slow
+def test_a_short_overflow_drops_only_as_many_stuck_events_as_it_has_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("evidence_client.kafka.STUCK_S", 0)
+    with mock_brokers(["exposures", "outcomes"], [], 0, without_leader=["exposures"]) as bootstrap:
+        publisher = KafkaPublisher({"bootstrap.servers": bootstrap}, max_messages=200)
+        stuck = Message("exposure", b"stuck", b"{}")
+        assert all(publisher.publish(stuck) for _ in range(199))
+        assert publisher.publish(message(0))
+        until(lambda: publisher.counts().acknowledged)
+        assert [publisher.publish(stuck), publisher.publish(stuck)] == [True, False]
+        until(lambda: publisher.counts().queued < 200)
+        assert publisher.close(0) == 199
 
 
 @pytest.mark.slow
@@ -220,8 +235,7 @@ def test_a_full_queue_keeps_its_events_while_a_slow_broker_accepts_them(monkeypa
     with mock_brokers(["outcomes"], [], 50) as bootstrap:
         publisher = KafkaPublisher({"bootstrap.servers": bootstrap, "batch.num.messages": 2}, max_messages=20)
         for number in range(60):
-            until(lambda: publisher.counts().queued < 20)
-            assert publisher.publish(message(number))
+            until(partial(publisher.publish, message(number)))
         assert publisher.close(60) == 0
         assert publisher.counts().acknowledged == 60
 
@@ -235,6 +249,7 @@ def test_a_full_queue_keeps_its_events_while_all_brokers_are_down(monkeypatch: p
     publisher.publish(message(0))
     until(lambda: BROKERS_DOWN in codes)
     assert all(publisher.publish(message(number)) for number in range(1, 100))
+    assert not publisher.publish(message(100))
     assert publisher.flush(0.5) == 100
     publisher.close(0)
 
