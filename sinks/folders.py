@@ -1,14 +1,12 @@
 """Declares each top-level folder of a lake, once.
 
-`evidence forget` follows this table. Tests compare the manual's layout, restore steps and bucket permissions with it,
-and fail if a process writes to a folder that is not declared here.
+`evidence forget` follows this table. Tests compare the manual's layout with it, and fail if a process writes to a
+folder that is not declared here. `tests/support/lake/folder_rules.py` says who writes each folder, and how a restore
+recovers it.
 """
 
 from enum import StrEnum
-from typing import Literal, NamedTuple, Self
-
-Writer = Literal["worker", "respond", "release", "signals", "gate", "dlq", "forget", "topics", "import", "export"]
-"""A command of `evidence`. Commands that run a worker of their own, such as `import --local`, count as `worker` too."""
+from typing import Literal, Self
 
 UnitIds = Literal["never", "in_rows", "erased", "fixed", "mirrored", "cached", "derived", "in_journal"]
 """Whether a folder may hold a unit's ID, and what `evidence forget` does about it.
@@ -23,226 +21,60 @@ UnitIds = Literal["never", "in_rows", "erased", "fixed", "mirrored", "cached", "
 - `in_journal`: the command deletes its own file when it ends.
 """
 
-Recovery = Literal["topics", "automatic", "repeated", "copied"]
-"""How a restored lake gets the files that were written after its backup.
-
-- `topics`: workers rebuild them from the topics.
-- `automatic`: they describe the present or are a cache, so their writer creates them again.
-- `repeated`: they describe a change of the lake that the backup lacks, so a person runs the command again.
-- `copied`: nothing can compute them again, so a restore copies them from the damaged lake.
-"""
-
-
-class _Declaration(NamedTuple):
-    name: str
-    content: str
-    writers: tuple[Writer, ...]
-    """The commands that create or delete files in it."""
-    unit_ids: UnitIds
-    recovery: Recovery
-
 
 class Folder(StrEnum):
     """A top-level folder of a lake. A member is the folder's name, so `f"{Folder.STEPS}/a.json"` is `steps/a.json`."""
 
-    declaration: _Declaration
+    unit_ids: UnitIds
+    content: str
 
-    def __new__(cls, name: str, *fields: object) -> Self:
+    def __new__(cls, name: str, unit_ids: UnitIds, content: str) -> Self:
         folder = str.__new__(cls, name)
         folder._value_ = name
-        folder.declaration = _Declaration._make([name, *fields])
+        folder.unit_ids = unit_ids
+        folder.content = content
         return folder
 
-    MANIFESTS = _Declaration(
-        "manifests",
-        "the files and offsets of each partition after each checkpoint",
-        writers=("worker", "dlq", "forget", "topics"),
-        unit_ids="never",
-        recovery="topics",
-    )
-    SEGMENTS = _Declaration(
-        "segments",
-        "open events, and the residue of closed windows",
-        writers=("worker", "dlq", "forget", "topics"),
-        unit_ids="in_rows",
-        recovery="topics",
-    )
-    TABLES = _Declaration(
-        "tables",
-        "Parquet files by table and day, and their Delta logs",
-        writers=("worker", "dlq", "forget", "topics", "export"),
-        unit_ids="in_rows",
-        recovery="topics",
-    )
-    ARCHIVES = _Declaration(
-        "archives",
-        "older entries of the lists in manifests",
-        writers=("worker", "dlq", "forget", "topics"),
-        unit_ids="never",
-        recovery="topics",
-    )
-    STAGING = _Declaration(
-        "staging",
-        "files of checkpoints in progress",
-        writers=("worker", "dlq", "forget", "topics"),
-        unit_ids="in_rows",
-        recovery="topics",
-    )
-    GENERATIONS = _Declaration(
-        "generations", "one file per change of topics", writers=("topics",), unit_ids="never", recovery="repeated"
-    )
-    CONTRACTS = _Declaration(
-        "contracts", "every version of each flag file", writers=("worker", "gate"), unit_ids="fixed", recovery="copied"
-    )
-    RELEASES = _Declaration(
-        "releases",
-        "which version of each flag file is in use, and since when",
-        writers=("worker",),
-        unit_ids="never",
-        recovery="copied",
-    )
-    RELEASE_INDEX = _Declaration(
+    MANIFESTS = "manifests", "never", "the files and offsets of each partition after each checkpoint"
+    SEGMENTS = "segments", "in_rows", "open events, and the residue of closed windows"
+    TABLES = "tables", "in_rows", "Parquet files by table and day, and their Delta logs"
+    ARCHIVES = "archives", "never", "older entries of the lists in manifests"
+    STAGING = "staging", "in_rows", "files of checkpoints in progress"
+    GENERATIONS = "generations", "never", "one file per change of topics"
+    CONTRACTS = "contracts", "fixed", "every version of each flag file"
+    RELEASES = "releases", "never", "which version of each flag file is in use, and since when"
+    RELEASE_INDEX = (
         "release-index",
+        "never",
         "one empty file per entry of `releases/`, so that one listing shows them all",
-        writers=("worker",),
-        unit_ids="never",
-        recovery="automatic",
     )
-    PLANS = _Declaration(
-        "plans",
-        "every version of each flag file with a release plan",
-        writers=("worker", "gate"),
-        unit_ids="fixed",
-        recovery="copied",
-    )
-    STEPS = _Declaration(
-        "steps",
-        "each flag's log of release steps",
-        writers=("respond", "release", "forget"),
-        unit_ids="erased",
-        recovery="copied",
-    )
-    STEP_READOUTS = _Declaration(
-        "step-readouts",
-        "the readout on which each release step was approved",
-        writers=("respond", "release", "forget"),
-        unit_ids="erased",
-        recovery="copied",
-    )
-    READOUTS = _Declaration(
-        "readouts",
-        "the newest comparison of each flag whose readout is slow",
-        writers=("respond", "forget"),
-        unit_ids="derived",
-        recovery="automatic",
-    )
-    WITHDRAWN = _Declaration(
-        "withdrawn",
-        "markers for release plans that no worker has",
-        writers=("worker",),
-        unit_ids="never",
-        recovery="automatic",
-    )
-    RELEASE_CHECKS = _Declaration(
-        "release-checks",
-        "the split and the problems that the responder last found",
-        writers=("respond",),
-        unit_ids="mirrored",
-        recovery="automatic",
-    )
-    GATES = _Declaration(
-        "gates", "recorded results of the offline gate", writers=("gate",), unit_ids="never", recovery="copied"
-    )
-    SIGNALS = _Declaration(
-        "signals",
-        "rollback signals, and their acknowledgements",
-        writers=("worker", "signals", "forget"),
-        unit_ids="erased",
-        recovery="copied",
-    )
-    RULE_PROGRESS = _Declaration(
-        "rule-progress",
-        "how far the rollback rules are evaluated",
-        writers=("worker",),
-        unit_ids="never",
-        recovery="automatic",
-    )
-    COMPARISONS = _Declaration(
-        "comparisons",
-        "what the comparisons with control have shown",
-        writers=("worker",),
-        unit_ids="never",
-        recovery="topics",
-    )
-    ROUTE_HISTORIES = _Declaration(
+    PLANS = "plans", "fixed", "every version of each flag file with a release plan"
+    STEPS = "steps", "erased", "each flag's log of release steps"
+    STEP_READOUTS = "step-readouts", "erased", "the readout on which each release step was approved"
+    READOUTS = "readouts", "derived", "the newest comparison of each flag whose readout is slow"
+    WITHDRAWN = "withdrawn", "never", "markers for release plans that no worker has"
+    RELEASE_CHECKS = "release-checks", "mirrored", "the split and the problems that the responder last found"
+    GATES = "gates", "never", "recorded results of the offline gate"
+    SIGNALS = "signals", "erased", "rollback signals, and their acknowledgements"
+    RULE_PROGRESS = "rule-progress", "never", "how far the rollback rules are evaluated"
+    COMPARISONS = "comparisons", "never", "what the comparisons with control have shown"
+    ROUTE_HISTORIES = (
         "route-histories",
+        "never",
         "what is usual: a summary of each variation's hours, and when the flag had no events",
-        writers=("worker",),
-        unit_ids="never",
-        recovery="topics",
     )
-    RESPONSES = _Declaration(
-        "responses",
-        "what the responder did, and which notifications it sent",
-        writers=("respond", "forget"),
-        unit_ids="erased",
-        recovery="copied",
-    )
-    ROLLBACKS = _Declaration(
-        "rollbacks",
-        "the status of each rollback, for readouts",
-        writers=("respond", "forget"),
-        unit_ids="erased",
-        recovery="copied",
-    )
-    RESPONDERS = _Declaration(
-        "responders", "the responder's last sign of life", writers=("respond",), unit_ids="never", recovery="automatic"
-    )
-    WORKERS = _Declaration(
+    RESPONSES = "responses", "erased", "what the responder did, and which notifications it sent"
+    ROLLBACKS = "rollbacks", "erased", "the status of each rollback, for readouts"
+    RESPONDERS = "responders", "never", "the responder's last sign of life"
+    WORKERS = (
         "workers",
+        "never",
         "each worker's report on its partitions, the relay and the rules; the retention periods; the confirmed time",
-        writers=("worker",),
-        unit_ids="never",
-        recovery="automatic",
     )
-    RELAY = _Declaration(
-        "relay", "counts of the relay's dead letters", writers=("worker",), unit_ids="never", recovery="topics"
-    )
-    BUNDLES = _Declaration(
-        "bundles",
-        "on a bucket, copies of `contracts/`, `releases/` and `steps/` in one file each",
-        writers=("worker", "forget"),
-        unit_ids="cached",
-        recovery="automatic",
-    )
-    REPLAYS = _Declaration(
-        "replays",
-        "the history of replayed, dismissed and waived dead letters",
-        writers=("dlq", "forget"),
-        unit_ids="erased",
-        recovery="copied",
-    )
-    IMPORTS = _Declaration(
-        "imports",
-        "the files, options and open questions of local imports",
-        writers=("import", "forget"),
-        unit_ids="erased",
-        recovery="repeated",
-    )
-    EXPORTS = _Declaration(
-        "exports",
-        "the destination and the last sign of life of each export",
-        writers=("export",),
-        unit_ids="never",
-        recovery="copied",
-    )
-    FORGOTTEN = _Declaration(
-        "forgotten", "salted hashes of forgotten units", writers=("forget",), unit_ids="never", recovery="repeated"
-    )
-    FORGETTING = _Declaration(
-        "forgetting",
-        "the journals of unfinished deletions",
-        writers=("forget",),
-        unit_ids="in_journal",
-        recovery="repeated",
-    )
+    RELAY = "relay", "never", "counts of the relay's dead letters"
+    BUNDLES = "bundles", "cached", "on a bucket, copies of `contracts/`, `releases/` and `steps/` in one file each"
+    REPLAYS = "replays", "erased", "the history of replayed, dismissed and waived dead letters"
+    IMPORTS = "imports", "erased", "the files, options and open questions of local imports"
+    EXPORTS = "exports", "never", "the destination and the last sign of life of each export"
+    FORGOTTEN = "forgotten", "never", "salted hashes of forgotten units"
+    FORGETTING = "forgetting", "in_journal", "the journals of unfinished deletions"

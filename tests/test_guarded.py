@@ -21,6 +21,7 @@ from readout.show.live_words import describe_protection
 from sinks.folders import Folder
 from sinks.responder_presence import read_presences, retire_responders
 from tests.support.guarded_deployment import FAULTS, PARTS, STEP, GuardedDeployment, SimulatedWorker
+from tests.support.lake.folder_rules import FOLDER_RULES
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +37,7 @@ HARMLESS = {("relay", "without the lake"), ("responder", "without the lake")}
 """The faults despite which the candidate is rolled back."""
 
 DENIALS = [(folder, "all requests") for folder in Folder]
-DENIALS += [(folder, "writes") for folder in Folder if {"worker", "respond"} & {*folder.declaration.writers}]
+DENIALS += [(folder, "writes") for folder in Folder if {"worker", "respond"} & {*FOLDER_RULES[folder].writers}]
 
 
 @pytest.fixture

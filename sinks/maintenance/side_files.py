@@ -101,7 +101,7 @@ def _report(storage: Storage, unit_ids: UnitIds, find_ids: Callable[[str], set[s
 
 
 def _files(storage: Storage, unit_ids: UnitIds) -> list[str]:
-    return storage.list(*(folder for folder in Folder if folder.declaration.unit_ids == unit_ids))
+    return storage.list(*(folder for folder in Folder if folder.unit_ids == unit_ids))
 
 
 def _read_text(storage: Storage, name: str) -> str:

@@ -18,6 +18,7 @@ from tests.support import ROOT
 from tests.support.commands import environment, run, run_here, running
 from tests.support.deployment.deployment import Deployment
 from tests.support.flag_services.splits import FLAGS
+from tests.support.lake.folder_rules import FOLDER_RULES
 from tests.support.lake.searching import plain
 from tests.support.pipeline.lab import TOPICS
 from tests.support.rehearsal import Rehearsal
@@ -77,7 +78,7 @@ class ReleaseOnKafka(Rehearsal):
 
     @contextmanager
     def writing_as(self, *writers):
-        others = [folder for folder in Folder if {*writers}.isdisjoint(folder.declaration.writers)]
+        others = [folder for folder in Folder if {*writers}.isdisjoint(FOLDER_RULES[folder].writers)]
         before = {folder: self.storage.versions(folder) for folder in others}
         yield
         assert [folder for folder in others if self.storage.versions(folder) != before[folder]] == [], writers
@@ -130,7 +131,7 @@ def test_a_step_that_is_taken_while_a_rule_names_the_user_does_not_store_the_id(
         release.respond()
 
     assert "leave out users by targetingKey" in release.desk.read().history.current.detail
-    fixed_files = release.storage.list(*(folder for folder in Folder if folder.declaration.unit_ids == "fixed"))
+    fixed_files = release.storage.list(*(folder for folder in Folder if folder.unit_ids == "fixed"))
     assert [name for name in fixed_files if USER.encode() in release.storage.read(name)] == []
 
 

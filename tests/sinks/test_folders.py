@@ -6,9 +6,10 @@ from typing import get_args
 import pytest
 
 from sinks import exports
-from sinks.folders import Folder, Writer
+from sinks.folders import Folder
 from tests.support import ROOT
 from tests.support.lake.declared_folders import undeclared_writes, watching_lake
+from tests.support.lake.folder_rules import FOLDER_RULES, Writer
 from tests.support.lake.memory_storage import MemoryStorage
 
 UNIT_IDS = {
@@ -43,8 +44,8 @@ def folders_in(text):
 
 
 def row_of(folder):
-    declared = folder.declaration
-    return f"| `{folder}/` | {declared.content} | {UNIT_IDS[declared.unit_ids]} | {RECOVERIES[declared.recovery]} |"
+    recovery = FOLDER_RULES[folder].recovery
+    return f"| `{folder}/` | {folder.content} | {UNIT_IDS[folder.unit_ids]} | {RECOVERIES[recovery]} |"
 
 
 def test_the_architecture_has_a_row_for_each_folder():
@@ -54,13 +55,13 @@ def test_the_architecture_has_a_row_for_each_folder():
 
 def test_a_restore_copies_each_folder_that_nothing_can_compute_again():
     [copied] = re.findall(r'^parts="(.+)"$', section("backups", "Restore"), re.MULTILINE)
-    assert sorted(copied.split()) == sorted(folder for folder in Folder if folder.declaration.recovery == "copied")
+    assert sorted(copied.split()) == sorted(folder for folder in Folder if FOLDER_RULES[folder].recovery == "copied")
 
 
 def test_the_permissions_list_the_folders_of_each_writer():
     rows = re.findall(r"^\| `evidence (\w+).*?\|(.+)", section("buckets", "Permissions"), re.MULTILINE)
     assert {command: folders_in(folders) for command, folders in rows} == {
-        writer: sorted(folder for folder in Folder if writer in folder.declaration.writers)
+        writer: sorted(folder for folder in Folder if writer in FOLDER_RULES[folder].writers)
         for writer in get_args(Writer)
     }
 
@@ -73,7 +74,7 @@ def test_the_upgrade_notes_name_each_new_folder():
 
 def test_the_page_on_forgetting_names_the_folders_that_may_keep_an_id():
     rows = re.findall(r"^\| (`.+?) \|", section("forgetting", "Forget a person"), re.MULTILINE)
-    kept = [folder for folder in Folder if folder.declaration.unit_ids in {"fixed", "mirrored"}]
+    kept = [folder for folder in Folder if folder.unit_ids in {"fixed", "mirrored"}]
     assert folders_in(" ".join(rows)) == sorted(kept)
 
 

@@ -16,7 +16,7 @@ BOB = MentionEraser(["bob@example.com"], lambda _: "forgotten-2", ())
 
 
 def folders(*unit_ids):
-    return [folder for folder in Folder if folder.declaration.unit_ids in unit_ids]
+    return [folder for folder in Folder if folder.unit_ids in unit_ids]
 
 
 @pytest.mark.parametrize("folder", folders("fixed", "mirrored", "erased"))
