@@ -21,7 +21,7 @@ from unit_metrics.lake.connection import translated_errors
 from unit_metrics.views import connect
 
 _COLUMNS: Final = """
-    SELECT kind, nullif(flag_key, '') AS flag_key, event, unit_id, epoch_us(event_time) AS time, trace_id,
+    SELECT kind, nullif(flag_key, '') AS flag_key, event, unit_id, epoch_us(event_time) AS time,
         coalesce(event_id, (checksum & 4294967295) || '@' || epoch_us(event_time)) AS identity
 """
 STORED_EVENTS: Final = f"""{_COLUMNS}

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from contracts.durations import Duration
 from contracts.flags import Contract, ContractBook
 from contracts.wire.columns import KINDS
-from operations.demo.traffic import SYNTHETIC_PREFIX, HarmName, LiveTraffic, PlantedHarm, synthetic_trace_id
+from operations.demo.traffic import SYNTHETIC_PREFIX, HarmName, LiveTraffic, PlantedHarm
 from operations.published_events import published_events
 from operations.publishing import SyntheticMessage, publish
 from runtime.clock import Clock
@@ -19,17 +19,11 @@ from runtime.settings import Settings
 
 
 def flags_with_real_events(settings: Settings, book: ContractBook) -> set[str]:
-    """Return the flags that have an event of a real unit, in the lake or in the topics. Raises KafkaError.
-
-    Up to version 0.15.0, invented IDs looked like conv_0123456789. The trace IDs of their exposures tell them apart.
-    """
+    """Return the flags that have an event of a real unit, in the lake or in the topics. Raises KafkaError."""
     flags = set[str]()
-    may_be_real = f"""NOT starts_with(unit_id, '{SYNTHETIC_PREFIX}')
-        AND (kind = 'exposure' OR NOT regexp_full_match(unit_id, '.{{1,4}}_[0-9a-f]{{10}}'))"""
-    for batches in published_events(settings, book, may_be_real):
+    for batches in published_events(settings, book, f"NOT starts_with(unit_id, '{SYNTHETIC_PREFIX}')"):
         for events in batches:
-            rows = zip(*(events[name].to_pylist() for name in ("flag_key", "unit_id", "trace_id")), strict=True)
-            flags.update(flag for flag, unit, trace in rows if flag not in flags and trace != synthetic_trace_id(unit))
+            flags.update(events["flag_key"].unique().to_pylist())
             if flags.issuperset(book.flags):
                 return set(book.flags)
     return flags.intersection(book.flags)

@@ -201,10 +201,6 @@ def _traits(unit: str) -> _UnitTraits:
     return _UnitTraits({"locale": locale, "plan": plan}, is_hard, is_hard and stable.random() < _TIMEOUT_SHARE)
 
 
-def synthetic_trace_id(unit: str) -> str:
-    return hashlib.blake2b(unit.encode(), digest_size=16).hexdigest()
-
-
 def encode(body: Mapping[str, Any]) -> bytes:
     """Return the JSON of a body, compact, UTF-8."""
     return json.dumps(body, separators=(",", ":"), ensure_ascii=False).encode()
@@ -271,7 +267,7 @@ class LiveTraffic:
         """Return an exposure, and plan an outcome for most units whose call does not fail."""
         harm = self._harm_to(factory, variation, now_us)
         body = factory.exposure(unit, variation, now_us)
-        body["traceId"] = synthetic_trace_id(unit)
+        body["traceId"] = hashlib.blake2b(unit.encode(), digest_size=16).hexdigest()
         body["userRequestId"] = body["eventId"]  # as with the clients, the exposure is a whole request
         if harm == "failures" and self._rng.random() < _HARMED_SHARE:
             return body | {"failed": True}

@@ -2,8 +2,7 @@
 
 import pytest
 
-from operations.demo.traffic import synthetic_trace_id
-from tests.support.deployment.deployment import exposure, outcome
+from tests.support.deployment.deployment import exposure
 from tests.support.pipeline.lab import FLAG
 
 TRAFFIC = "traffic", "--rate", "1", "--since", "1m", "--seconds", "0"
@@ -26,14 +25,3 @@ def test_a_flag_with_real_events_gets_no_synthetic_events(embedded, deploy):
     (deployment.settings.flags / "trial.yaml").write_text(FLAG.replace("route", "trial"))
     beside = deployment.evidence(*TRAFFIC)
     assert (beside.returncode, "no synthetic events for route," in beside.stderr) == (0, True)
-
-
-@pytest.mark.nightly
-def test_the_synthetic_events_of_earlier_versions_are_not_real(embedded, deploy):
-    deployment = deploy(embedded, partitions=1)
-    unit = "conv_0123456789"
-    deployment.publish([exposure(unit, 0, traceId=synthetic_trace_id(unit)), outcome(unit, 0.1)])
-    assert deployment.evidence(*TRAFFIC).returncode == 0
-
-    deployment.publish([exposure("conv_9876543210", 0)])
-    assert deployment.evidence(*TRAFFIC).returncode == 2
