@@ -14,10 +14,10 @@ from collections import Counter
 from pathlib import Path
 
 from benchmarks.harness.testbed import cpu_seconds, start_testbed
-from operations.demo.broker import free_port
 from tests.support.chaos.shipped import Processes, Product, flag_file
 from tests.support.deployment.deployment import Deployment
 from tests.support.lake.object_stores import minio_server
+from tests.support.ports import free_port
 from tests.support.waiting import until
 from tests.support.web_server import get
 

@@ -20,9 +20,9 @@ from urllib.request import urlopen
 from benchmarks.harness.testbed import Usage, child_of, run_evidence, running, start_testbed
 from benchmarks.workloads.weekly_releases import FLAG, AgingFlag
 from contracts.wire.columns import KINDS
-from operations.demo.broker import free_port
 from sinks.storage import open_storage, parallel_map
 from tests.support.lake.object_stores import Minio, minio_server
+from tests.support.ports import free_port
 
 _REQUESTS_PER_S: Final = 20
 _EXIT_CODES: Final = (0, 6, 7)  # `release wait` may need a person, or time out

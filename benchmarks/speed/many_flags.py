@@ -21,12 +21,12 @@ from moto.core import DEFAULT_ACCOUNT_ID
 from moto.s3.models import s3_backends
 
 from benchmarks.harness.testbed import ROOT, Run, Testbed, Usage, child_of, cpu_seconds, start_testbed
-from operations.demo.broker import free_port
 from signals.rule_progress import read_progress
 from signals.store import SignalStore
 from sinks.storage import LocalStorage
 from tests.support.lake.faulty_store import faulty_store
 from tests.support.lake.object_stores import CREDENTIALS, listens, moto_server, new_lake
+from tests.support.ports import free_port
 from tests.support.waiting import until
 from tests.support.web_server import get
 

@@ -57,13 +57,6 @@ def broker_program() -> str:
         raise KafkaUnavailable(f"the embedded broker does not run on this platform; {_USE_KAFKA}") from None
 
 
-def free_port() -> int:
-    """Return a loopback port that is free at this moment."""
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return int(listener.getsockname()[1])
-
-
 @contextmanager
 def hold_port(port: int = 0) -> Iterator[int]:
     """Keep a loopback port free for a server during the block; 0 picks a port. Raises OSError if it is in use.

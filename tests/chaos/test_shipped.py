@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from operations.demo.broker import free_port
 from signals.store import SignalStore
 from sinks.storage import open_storage
 from tests.support.chaos.forms import IS_LONG
@@ -22,6 +21,7 @@ from tests.support.deployment.deployment import Deployment
 from tests.support.flag_services.apis import webhook
 from tests.support.lake.object_stores import MINIO_MISSING, minio_server
 from tests.support.lake.searching import files_with, plain
+from tests.support.ports import free_port
 from tests.support.requirements import missing
 from tests.support.waiting import until
 from tests.support.web_server import get

@@ -16,7 +16,6 @@ from export import process as export_process
 from export.erasure import ERASURE_DEADLINE
 from export.metrics import EXPORT_METRICS, monitor_of
 from export.process import ExportProcess
-from operations.demo.broker import free_port
 from operations.forget.external_data import copies_outside
 from runtime.settings import Settings
 from sinks.exports import MAX_DELAY, TablesExport, read_exports, record_export
@@ -24,6 +23,7 @@ from sinks.maintenance.delta_log import STORAGE_OPTIONS
 from sinks.storage import open_storage
 from tests.support.commands import run_here, running
 from tests.support.exported_tables import Exported, forget, old_marker
+from tests.support.ports import free_port
 from tests.support.readout.releases import Play
 from tests.support.waiting import until
 

@@ -18,9 +18,9 @@ import pyarrow.parquet as pq
 import pytest
 import yaml
 
-from operations.demo.broker import free_port
 from tests.support.commands import run, running
 from tests.support.kafka.brokers import ApacheKafka, kafka_jars
+from tests.support.ports import free_port
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.nightly

@@ -13,13 +13,13 @@ import pytest
 import yaml
 
 from export.process import PORT as EXPORT_PORT
-from operations.demo.broker import free_port
 from responder.respond.metrics import PORT as RESPONDER_PORT
 from runtime.settings import Settings
 from sinks.storage import open_storage
 from tests.support.commands import environment, run, running
 from tests.support.deployment.kubernetes import assert_valid
 from tests.support.kafka.brokers import ApacheKafka
+from tests.support.ports import free_port
 from tests.support.readout.dask_cluster import parse_dask_command
 from tests.support.waiting import until
 

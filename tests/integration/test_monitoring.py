@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Final
 
 from contracts.dead_letters import DLQ_SUFFIX
-from operations.demo.broker import free_port
 from operations.status import read_status
 from runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
 from tests.support.chaos.fleet import Member, fleet_of
@@ -22,6 +21,7 @@ from tests.support.deployment.dashboard import queries
 from tests.support.deployment.deployment import Deployment, exposure, guardrail, outcome, pair
 from tests.support.deployment.prometheus import ALERTS, PrometheusMissing, Server, serving, sixty_times_faster
 from tests.support.kafka.brokers import ApacheKafka
+from tests.support.ports import free_port
 from tests.support.requirements import missing
 from tests.support.waiting import until
 from unit_metrics.views import connect

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
-from operations.demo.broker import free_port
 from tests.support.deployment.deployment import Deployment, exposure, pair
 from tests.support.kafka.brokers import ApacheKafka
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.nightly
 

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from operations.demo.broker import free_port
 from pipeline.telemetry.health import DiskSpace, WorkerState
 from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.telemetry.web import worker_pages
@@ -20,6 +19,7 @@ from runtime.monitor import CONTENT_TYPE
 from runtime.web_server import MAX_CONNECTIONS, WebServer
 from tests.support.pipeline.lab import TOPICS
 from tests.support.pipeline.worker_states import MONO, partition, worker
+from tests.support.ports import free_port
 
 STUCK = worker(partition(3, PartitionBuffer(since=MONO - 600_000_000), "the disk is full"))
 

@@ -7,7 +7,6 @@ import pytest
 from contracts.durations import HOUR, MINUTE
 from contracts.times import format_time
 from evidence_client import Assignment, Evidence, MemoryPublisher
-from operations.demo.broker import free_port
 from responder.flag_services import flag_service
 from responder.respond.metrics import RESPONDER_METRICS, ResponderHealth
 from responder.rollbacks.state import STOP_RULE
@@ -18,6 +17,7 @@ from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
 from tests.support.flag_services.apis import growthbook, webhook
 from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.ports import free_port
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
 from tests.support.web_server import get

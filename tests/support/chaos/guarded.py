@@ -14,12 +14,12 @@ from itertools import count
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.times import format_time
-from operations.demo.broker import free_port
 from operations.dev.starter import StarterFlag
 from tests.support.commands import PYTHONPATH, STOP_S, environment
 from tests.support.deployment.deployment import Deployment
 from tests.support.flag_services.apis import webhook
 from tests.support.lake.faulty_store import faulty_store
+from tests.support.ports import free_port
 from tests.support.web_server import get
 
 FLAG = "answer"

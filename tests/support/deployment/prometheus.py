@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import yaml
 
-from operations.demo.broker import free_port
 from tests.support import ROOT
+from tests.support.ports import free_port
 from tests.support.waiting import until
 
 ALERTS: Final = ROOT / "monitoring" / "prometheus" / "alerts.yml"

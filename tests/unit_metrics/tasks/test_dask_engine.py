@@ -13,8 +13,8 @@ import distributed
 import pytest
 
 from contracts.errors import ClusterUnavailable, FilesReplaced, OutOfMemory, SettingsError, TemporaryFilesFailed
-from operations.demo.broker import free_port
 from tests.support.kafka.certificates import make_certificates
+from tests.support.ports import free_port
 from tests.support.readout.dask_cluster import dask_cluster
 from tests.support.readout.dask_tasks import describe, fail, hold, process_id
 from tests.support.waiting import until
