@@ -8,9 +8,9 @@ counts as not set.
 import difflib
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal, NamedTuple, Self
+from typing import Annotated, Any, Final, Literal, Self
 
 from pydantic import (
     AfterValidator,
@@ -343,27 +343,12 @@ class Settings(BaseModel):
         return {name: value for name, value in options.items() if value is not None}
 
 
-class SettingRow(NamedTuple):
-    """A setting in the documentation; `default` is empty if there is none."""
-
-    name: str
-    default: str
-    meaning: str
-
-
-def describe_settings() -> Iterator[SettingRow]:
-    """Yield every setting, with its default as a user would write it."""
-    for name, field in Settings.model_fields.items():
-        default = field.get_default(call_default_factory=True, validated_data={})
-        yield SettingRow(PREFIX + name.upper(), "" if default is None else str(default), field.description or "")
-
-
 def load(**overrides: object) -> Settings:
     """Read the settings from the environment; `overrides`, by field name, take precedence unless they are None.
 
     Raises SettingsError for unknown names and wrong values.
     """
-    known = [row.name for row in describe_settings()]
+    known = [PREFIX + name.upper() for name in Settings.model_fields]
     variables = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
     for name in sorted(variables.keys() - known):
         suggestions = difflib.get_close_matches(name, known, n=1)

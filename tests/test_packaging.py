@@ -17,9 +17,10 @@ from packaging.utils import canonicalize_name
 from export.process import PORT as EXPORT_PORT
 from hatch_build import FURTHER_PAGES, PACKAGES
 from operations.relay.metrics import PORT
-from runtime.settings import PREFIX, describe_settings
+from runtime.settings import PREFIX
 from tests.support.installation import pins
 from tests.support.readout.dask_cluster import parse_dask_command
+from tests.support.setting_rows import describe_settings
 
 LOCKS = {
     "requirements.txt": ("dask",),

@@ -15,11 +15,11 @@ from contracts.dead_letters import REASONS, DeadLetter
 from export.metrics import EXPORT_METRICS
 from pipeline.telemetry.metrics import METRICS
 from responder.respond.metrics import RESPONDER_METRICS
-from runtime.settings import describe_settings
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.pages import README, ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
+from tests.support.setting_rows import describe_settings
 
 PAGE: Final = docs("operating", "alerts", "dead-letters", "deploying", "settings", "prometheus", "security", "buckets")
 PUBLISHING: Final = docs("publishing")

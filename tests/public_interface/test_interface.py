@@ -20,7 +20,6 @@ from operations.relay.metrics import RELAY_METRICS
 from operations.schemas import flag_file_schema
 from pipeline.telemetry.metrics import METRICS
 from responder.respond.metrics import RESPONDER_METRICS
-from runtime.settings import describe_settings
 from signals.backtest import backtest, read_history
 from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of
@@ -30,6 +29,7 @@ from sinks.views import connect
 from tests.support import ROOT
 from tests.support.commands import run
 from tests.support.released_interface import LIST, assert_fields_kept, assert_kept, is_documented
+from tests.support.setting_rows import describe_settings
 from tests.support.signals.incidents import BEGIN, CONTRACT, MINUTE, written
 
 KINDS = ("exposure", "outcome", "guardrail")

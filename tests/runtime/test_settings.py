@@ -7,8 +7,9 @@ from pydantic import ValidationError
 
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
-from runtime.settings import Settings, describe_settings, load
+from runtime.settings import Settings, load
 from tests.support.pipeline.lab import contract
+from tests.support.setting_rows import describe_settings
 
 SASL = {
     "EVIDENCE_KAFKA_SECURITY_PROTOCOL": "SASL_SSL",

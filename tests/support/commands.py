@@ -14,10 +14,11 @@ from pydantic import SecretStr
 
 from cli.main import main
 from contracts.durations import parse_duration
-from runtime.settings import PREFIX, Settings, describe_settings
+from runtime.settings import PREFIX, Settings
 from tests.support import ROOT
 from tests.support.forked_commands import can_fork, run_forked
 from tests.support.lake.declared_folders import watching_lake
+from tests.support.setting_rows import describe_settings
 
 EVIDENCE: Final = (sys.executable, "-c", "from cli.main import command; command()")
 PYTHONPATH: Final = str(ROOT)
