@@ -17,6 +17,3 @@ Mark = Literal[
 ]
 MARKS: Final[tuple[Mark, ...]] = get_args(Mark)
 """The reasons why a fact is not clean, in the order in which the column `flags` lists them."""
-
-MARKS_OF_ALL_RELEASES: Final = MARKS[: MARKS.index("wrong_state") + 1]
-"""New marks are appended. A fact lacks the marks that were added after it was written."""

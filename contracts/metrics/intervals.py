@@ -32,12 +32,6 @@ class SummaryStats:
     """The variance of one unit; `variance / count` is the square of the standard error."""
 
 
-def half_width(control: SummaryStats, candidate: SummaryStats, tuned_to: int, alpha: float, rare: float = 0.0) -> float:
-    """Return the half-width of the confidence sequence of a difference; `squared_error_margins` explains `rare`."""
-    errors = sequential_boundary(control.count + candidate.count, tuned_to, alpha)
-    return math.sqrt(sum(squared_error_margins(control, candidate, errors, rare)))
-
-
 def squared_error_margins(
     control: SummaryStats, candidate: SummaryStats, errors: float, rare: float = 0.0
 ) -> tuple[float, float]:
@@ -67,7 +61,7 @@ def squared_error_margins(
 
 
 def units_needed(kind: str) -> int:
-    """Return how many units with a value each variation needs for `half_width` to be valid.
+    """Return how many units with a value each variation needs for a valid interval.
 
     The interval of a proportion always holds, but with fewer than 20 units it could not distinguish 0% from 100%.
     `python -m benchmarks.error_rates.intervals --small` measures the other kinds.

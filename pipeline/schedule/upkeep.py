@@ -4,7 +4,6 @@ Each source has its own loop, so that a lake that hangs does not delay the reque
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
@@ -25,8 +24,6 @@ from runtime.settings import Settings
 from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage
-
-log = logging.getLogger(__name__)
 
 RELOAD_S: Final = 5.0
 """How often the flag files are reloaded, unless checkpoints are even more frequent."""

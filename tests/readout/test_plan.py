@@ -10,7 +10,7 @@ import pytest
 
 from cli.main import main
 from contracts.flags import load_contract
-from contracts.metrics.intervals import SummaryStats, half_width
+from contracts.metrics.intervals import SummaryStats
 from contracts.metrics.margins import Margin
 from operations.dev.starter import StarterFlag
 from readout.decide.plan import (
@@ -24,6 +24,7 @@ from readout.decide.plan import (
 from readout.statistics import ConfidenceLevel
 from tests.support.commands import run
 from tests.support.pipeline.records import CONTRACT, EXAMPLE
+from tests.support.readout.half_width import half_width
 from tests.support.readout.lakes import FLAG, experiment, written
 
 pytestmark = pytest.mark.nightly

@@ -15,7 +15,7 @@ from benchmarks.error_rates.intervals import (
     small_test_errors,
     units_for_power,
 )
-from contracts.metrics.intervals import ControlAndCandidate, SummaryStats, half_width, sequential_boundary
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats, sequential_boundary
 from readout.statistics import (
     CandidateEffect,
     ErrorBudget,
@@ -25,6 +25,7 @@ from readout.statistics import (
     rates_differ,
     split_p_value,
 )
+from tests.support.readout.half_width import half_width
 from tests.support.readout.samples import sample_of
 from unit_metrics.cohorts.values import GroupValues
 from unit_metrics.tasks.distribution import WeightedDistribution

@@ -11,7 +11,6 @@ import polars as pl
 import pyarrow.parquet as pq
 import pytest
 
-from contracts.fates import MARKS_OF_ALL_RELEASES
 from operations.audit.audit import audit
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import SCHEMA_VERSION
@@ -19,6 +18,7 @@ from sinks.formats.tables import FACTS
 from sinks.snapshot import list_snapshot
 from sinks.time_selection import TimeSelection
 from sinks.views import connect
+from tests.support.join.marks import MARKS_OF_ALL_RELEASES
 from tests.support.lake.released import OLDEST_AND_NEWEST, RELEASES, Release
 from tests.support.lake.rows import rewrite_steps
 

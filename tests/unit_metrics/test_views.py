@@ -13,7 +13,6 @@ import pyarrow.compute as pc
 import pytest
 
 from contracts.errors import DamagedFile, LakeError, StorageUnavailable
-from contracts.fates import MARKS_OF_ALL_RELEASES
 from contracts.times import format_time
 from export.specs import EVENTS, FACTS
 from operations.live_facts import create_live_facts
@@ -25,6 +24,7 @@ from sinks.snapshot import take_snapshot
 from sinks.storage import LocalStorage
 from tests.support import ROOT
 from tests.support.columns_page import column_names
+from tests.support.join.marks import MARKS_OF_ALL_RELEASES
 from tests.support.lake.rows import DAY, HOUR, NOON, events, manifest, segment_of, stage_rows, stamp, table, topic
 from unit_metrics.lake.flag_views import view_name
 from unit_metrics.lake.lazy import LazyDataset

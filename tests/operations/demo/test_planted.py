@@ -14,7 +14,7 @@ from typing import Any, Final
 import pytest
 
 from contracts.dead_letters import REASONS
-from contracts.fates import MARKS_OF_ALL_RELEASES, UNJOINED_REASONS
+from contracts.fates import UNJOINED_REASONS
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
 from contracts.wire.partitioners import murmur2_partition
@@ -24,6 +24,7 @@ from operations.demo.ramp import STAGES, RampStage
 from operations.demo.traffic import RESOLVED
 from operations.publishing import ANY_PARTITION, SyntheticMessage
 from pipeline.validate.decoder import BatchDecoder
+from tests.support.join.marks import MARKS_OF_ALL_RELEASES
 
 pytestmark = pytest.mark.nightly
 
