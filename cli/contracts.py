@@ -24,6 +24,7 @@ from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from contracts.yaml.lines import read_yaml
 from operations.schemas import event_schema, flag_file_schema, source_file_schema
+from operations.source_directory import source_texts
 from operations.source_files.fields import Texts, check_sources, is_source_file
 from pipeline.flag_files.directory import FlagFiles, find_nested_files, load_contracts, read_flag_files, read_flag_texts
 from runtime.settings import Settings, load
@@ -210,7 +211,7 @@ def _files_at(paths: Sequence[Path]) -> tuple[Texts, Texts]:
 
 def _configured_files(settings: Settings) -> tuple[Texts, Texts]:
     """Return the configured flag files and source files. It is enough if files of either kind exist."""
-    sources = read_flag_texts([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
+    sources = source_texts(settings)
     if sources and not settings.flags.exists():
         return {}, sources
     return read_flag_texts([settings.flags], may_be_empty=bool(sources)), sources

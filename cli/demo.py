@@ -6,8 +6,7 @@ from typing import Annotated
 
 import typer
 
-from cli.console import ExitCode, print_result
-from contracts.durations import Duration, parse_duration
+from cli.console import ExitCode, parse_duration_option, print_result
 from contracts.errors import SettingsError
 from contracts.text.formatting import count_of
 from operations.demo.demo import run_demo
@@ -41,8 +40,8 @@ def traffic(
     Their unit IDs begin with synthetic_. A flag that has real events gets none.
     """
     settings = load()
-    since_us = _parse_duration_option(since)
-    after_us = _parse_duration_option(after)
+    since_us = parse_duration_option("--since", since, may_be_zero=True)
+    after_us = parse_duration_option("--after", after, may_be_zero=True)
     book = read_flag_files(settings.flags).usable_contracts()
     real_flags = flags_with_real_events(settings, book)
     contracts = [contract for contract in book if contract.flag_key not in real_flags]
@@ -61,10 +60,3 @@ def traffic(
             typer.echo(f"{contract.file}: {problem}; change the dates of its states", err=True)
     sent = run_traffic(settings, contracts, rate=rate, since_us=since_us, seconds=seconds, harm=harm, after_us=after_us)
     print_result(f"{count_of(sent, 'event')} published")
-
-
-def _parse_duration_option(text: str) -> Duration:
-    try:
-        return parse_duration(text)
-    except ValueError as error:
-        raise SettingsError(str(error)) from None
