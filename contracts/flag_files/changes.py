@@ -24,6 +24,7 @@ from pydantic import BaseModel
 
 from contracts.durations import Instant
 from contracts.flags import Contract, ContractBook
+from contracts.text.one_line import shorten
 from contracts.yaml.lines import YamlFile, read_yaml
 
 ChangeEffect = Literal["additive", "epoch", "breaking"]
@@ -270,8 +271,7 @@ def _format_value(yaml: YamlFile, path: Path) -> str:
         if not isinstance(value, dict) or step not in value:
             break
         value = value[step]
-    text = json.dumps(value, ensure_ascii=False)
-    return text if len(text) <= _MAX_VALUE_LENGTH else f"{text[: _MAX_VALUE_LENGTH - 1]}…"
+    return shorten(json.dumps(value, ensure_ascii=False), _MAX_VALUE_LENGTH)
 
 
 def _fields(contract: Contract) -> dict[Path, Any]:

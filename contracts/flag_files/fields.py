@@ -51,7 +51,7 @@ def _quote(names: Iterable[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
 
 
-def _validate_scalar(value: object) -> object:
+def validate_scalar(value: object) -> object:
     if not isinstance(value, str | int | float):
         raise ValueError("must be text, a number, true or false")  # noqa: TRY004 - pydantic reads ValueError
     return value
@@ -76,7 +76,7 @@ TablePath = Annotated[str, Field(min_length=1, max_length=2048)]
 Share = Annotated[float, Field(ge=0, le=1)]
 Factor = Annotated[float, Field(gt=1)]
 UnitCount = Annotated[int, Field(ge=1)]
-PlainValue = Annotated[str | bool | float, BeforeValidator(_validate_scalar)]
+PlainValue = Annotated[str | bool | float, BeforeValidator(validate_scalar)]
 
 State = Literal["offline", "internal", "canary", "ab", "decision", "cleanup"]
 MetricKind = Literal["proportion", "mean", "quantile"]

@@ -14,6 +14,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Discriminator, Field
 
 from contracts.errors import ContractError
 from contracts.events import Name
+from contracts.flag_files.fields import validate_scalar
 from contracts.flag_files.reader import FieldProblem, field_problem
 from contracts.metrics.conditions import WhereValue
 from contracts.wire.columns import Kind
@@ -51,12 +52,6 @@ def _validate_zone(name: str) -> str:
     return name
 
 
-def _validate_constant(value: object) -> object:
-    if not isinstance(value, str | int | float):
-        raise ValueError("must be text, a number, true or false")  # noqa: TRY004 - pydantic reads ValueError
-    return value
-
-
 def _shape(value: object) -> str:
     return "[list]" if isinstance(value, list | tuple) else "[one]"
 
@@ -66,7 +61,7 @@ def _block_or_shape(value: object) -> str:
 
 
 Constant = Annotated[
-    Any, AfterValidator(_validate_constant), Field(json_schema_extra={"type": ["string", "number", "boolean"]})
+    Any, AfterValidator(validate_scalar), Field(json_schema_extra={"type": ["string", "number", "boolean"]})
 ]
 RecordPath = Annotated[str, Field(min_length=1, max_length=1024)]
 TopicName = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,249}$")]
