@@ -40,7 +40,8 @@ def finds_relayed_events(settings: Settings) -> bool:
             for name, topic in topic_offsets(settings).items()
             for number, first in topic.first.items()
         }
-        return any(SOURCE_HEADER in dict(event.headers() or ()) for event in read_ranges(settings, oldest))
+        headers = (dict(event.headers() or ()) for event in read_ranges(settings, oldest))
+        return any(SOURCE_HEADER in names for names in headers)
     except KafkaError:
         return False
 

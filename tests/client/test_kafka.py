@@ -9,8 +9,8 @@ import time
 import uuid
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
-from types import SimpleNamespace
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, Final, NoReturn, Self
 
 import pytest

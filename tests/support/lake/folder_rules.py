@@ -1,4 +1,4 @@
-"""Who writes each folder of a lake, and how a restore recovers it. Tests compare the manual and the commands with it."""
+"""Who writes each folder of a lake, and how a restore recovers it."""
 
 from typing import Final, Literal, NamedTuple
 
@@ -18,6 +18,8 @@ Recovery = Literal["topics", "automatic", "repeated", "copied"]
 
 
 class FolderRules(NamedTuple):
+    """What the manual says of a folder, and what the commands must keep to."""
+
     writers: tuple[Writer, ...]
     """The commands that create or delete files in it."""
     recovery: Recovery
