@@ -68,7 +68,7 @@ export class Evidence {
     this.#pricing = new Pricing(prices);
     this.#idleMs = idleMs;
     this.#waitUntil = waitUntil;
-    watchEndpoints(() => this.#current.getStore());
+    watchEndpoints(new WeakRef(this.#current));
   }
 
   /**
