@@ -23,8 +23,11 @@ _USUAL_TIME: Final = 15 * MINUTE
 
 
 def answer_time(events: CallEvents) -> Duration:
-    """Return the time in which nine in ten calls end; 0 if that is no longer than a blip."""
-    durations = events.latency[~events.is_exposure & ~np.isnan(events.latency)] * (SECOND / 1_000)
+    """Return the time in which nine in ten calls end; 0 if that is no longer than a blip.
+
+    Bills do not count: they may time a single step, or the calls of another service.
+    """
+    durations = events.latency[~events.is_exposure & ~events.is_bill & ~np.isnan(events.latency)] * (SECOND / 1_000)
     if not len(durations):
         starts = events.time[events.is_exposure]
         durations = (end_times(starts, events.arrival[events.is_exposure]) - starts).astype(float)
@@ -41,14 +44,14 @@ def without_young_failures(events: CallEvents, factor_of: Callable[[int], int]) 
     if not wait:
         return events
 
-    age = events.arrival.max() - events.time
+    age = events.arrival[~events.is_bill].max() - events.time
     is_failure = events.is_exposure & CallMark.UNANSWERED.is_in(events.marks)
     is_usual = events.is_exposure & (age >= wait) & (age < wait + _USUAL_TIME)
     variations = range(events.variation.max() + 1)
     factors = np.array([*map(factor_of, variations)])
-    weight = factors[events.variation]
     calls, failures = (
-        np.bincount(events.variation, weight * rows, len(variations)) for rows in (is_usual, is_usual & is_failure)
+        factors * np.bincount(events.variation[rows], minlength=len(variations))
+        for rows in (is_usual, is_usual & is_failure)
     )
     usual_time = max(age.max(initial=0, where=is_usual) - wait, BLIP)
     spans = np.append(RECENT_SPANS[wait > RECENT_SPANS], wait)

@@ -110,3 +110,17 @@ def test_an_outage_of_a_slow_agent_raises_a_signal(tmp_path, share, usual, minut
     play = Play(tmp_path, rollbackWhen=RULES)
     end = serve_agent(play, 5, lambda _: share, failing_at)
     assert {(signal.variation, signal.severity) for signal in fired(play, end)} == {("candidate", "severe")}
+
+
+@pytest.mark.parametrize("fails", [True, False])
+@pytest.mark.parametrize(("seconds", "billed_seconds"), [(40, 40), (2, 60)], ids=["slow calls", "slow bills"])
+def test_rules_work_beside_the_bills_of_a_gateway(tmp_path, seconds, billed_seconds, fails):
+    play = Play(tmp_path, rollbackWhen=RULES)
+    for day, unit, variation in play.units(0, 20 * MINUTE, 600):
+        failed = fails and variation == "candidate" and day > 15 * MINUTE
+        play.expose(day, unit, variation, failed=failed, userRequestId=unit)
+        for named, latency in () if failed else ((variation, seconds), (None, billed_seconds)):
+            fields = {"event": "ai_model_call", "userRequestId": unit, "latencyMs": 1_000 * latency}
+            play.send("outcomes", day + seconds * SECOND, unit, named, **fields)
+    assert {signal.variation for signal in fired(play, 21 * MINUTE)} == ({"candidate"} if fails else set())
+    assert [bool(rule["fired"]) for rule in backtested(play)] == [fails, fails]
