@@ -210,6 +210,16 @@ class FieldUse(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+class EarlyEvents:
+    """A metric's events that shortly precede their unit's first call."""
+
+    values: SamplePair
+    """The metric, from these events alone."""
+    units: SamplePair
+    """The share of the units that have any. It is weighted, so that a change of the split does not distort it."""
+
+
+@dataclass(frozen=True, slots=True)
 class MetricStats:
     """A metric of a candidate and of control."""
 
@@ -253,8 +263,8 @@ class MetricStats:
     """By the name of the metric, or of each part of a ratio; only for metrics that need the zeros of a field."""
     reads_scale: bool = False
     """Whether a yes-or-no metric gets grades, such as one to five stars."""
-    early: Mapping[str, SamplePair] = field(default_factory=dict)
-    """By the name of the metric or its part: the samples of the events that shortly precede their unit's first call."""
+    early: Mapping[str, EarlyEvents] = field(default_factory=dict)
+    """By the name of the metric or its part."""
     without_outages: SamplePair | None = None
     """Like `overall`, without the times of the candidate's `outages`; None if there are none."""
 

@@ -5,7 +5,7 @@ from functools import partial
 import numpy as np
 import pytest
 
-from tests.support.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
+from tests.support.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, split, status
 
 pytestmark = pytest.mark.slow
 
@@ -256,3 +256,47 @@ def test_outcomes_just_before_the_first_exposure_hold_only_a_candidate_that_has_
             play.send("outcomes", day - seconds * SECOND, unit, variation, event="done", solved=False)
         play.call(day, unit, variation, rate)
     assert (play.read().next_step == "expand") == expands
+
+
+def test_successes_of_control_just_before_its_exposures_make_no_winner(start):
+    play = start(metrics={"solved": SOLVED | {"aggregate": "any"}, "cost": COST})
+    for number, (day, unit, variation) in enumerate(play.units(0, 3, 1_000)):
+        is_early = variation == "control" and number % 4 == 0
+        play.send(
+            "outcomes", day + (-25 if is_early else 25) * SECOND, unit, variation, event="done", solved=number % 2 == 0
+        )
+        play.call(day, unit, variation, 0.1)
+    result = play.read()
+    assert (result.next_step, row(result).cause) == ("continue", "early_events")
+
+
+@pytest.mark.parametrize("variations", [{"candidate"}, {"control", "candidate"}], ids=["the candidate's", "both"])
+@pytest.mark.parametrize(
+    ("topic", "fields"),
+    [
+        ("guardrails", {"event": "check", "guardrail": "unsafe", "value": True, "severity": "severe"}),
+        ("outcomes", {"event": "ai_model_call", "refused": True}),
+    ],
+    ids=["findings", "refusals"],
+)
+def test_harm_that_no_metric_reads_is_not_excused_just_before_the_exposure(start, topic, fields, variations):
+    play = start()
+    for number, (day, unit, variation, _, rate) in enumerate(better(play, 600)):
+        if variation in variations and number % 3 == 0:
+            play.send(topic, day - 25 * SECOND, unit, variation, **fields)
+        play.call(day, unit, variation, rate)
+    assert play.read().next_step == ("expand" if "control" in variations else "pause")
+
+
+def test_a_ramp_gives_the_candidate_no_excess_of_earlier_purchases(start):
+    revenue = metric("amount", "mean", "sum", "increase", event="bought", margin="30%")
+    play = start(allocation=split(0.1), metrics={"solved": SOLVED, "revenue": revenue}, guardrailMetrics=["revenue"])
+    for since, share, earlier_buyers in ((0, 0.1, 0.1), (3, 0.5, 0.5)):
+        play.edit(day=since, allocation=split(share))
+        for number, (day, unit, variation) in enumerate(play.units(since, since + 3, 1_500, split(share))):
+            if play.rng.random() < earlier_buyers:
+                play.send("outcomes", day - 120 * MINUTE, unit, None, event="bought", amount=10)
+            play.call(day, unit, variation, 0.4 + 0.3 * (variation == "candidate"))
+            if number % 2:
+                play.send("outcomes", day + 5 * MINUTE, unit, None, event="bought", amount=10)
+    assert play.read().next_step == "expand"

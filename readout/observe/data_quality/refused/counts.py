@@ -102,6 +102,7 @@ class MissingLetters:
             "metrics": self._describe_metrics(),
             "has_chosen_metrics": not is_unedited(contract),  # an import chooses them from the valid rows alone
             "read_outcomes": _read_outcomes(contract),
+            "call_outcomes": _call_outcomes(contract),
             "outcome_fields": sorted(standard_only_fields("outcome")),
             "spans": [span._asdict() for span in spans],
             "next_experiment": max(history.span.until, declared.until),
@@ -179,8 +180,13 @@ def _spellings(versions: Sequence[Contract]) -> list[dict[str, str]]:
 def _read_outcomes(contract: Contract) -> list[str]:
     """Return the names of the outcomes that a metric, a rollback rule or a check of the calls reads."""
     of_metrics = (metric.event for metric in contract.outcome_metrics)
+    return sorted({*of_metrics, *_call_outcomes(contract)})
+
+
+def _call_outcomes(contract: Contract) -> list[str]:
+    """Return the names of the outcomes that say how a call went."""
     of_rules = (rule.event for rule in contract.rollback_rules.values() if isinstance(rule, GrossHarmRule))
-    return sorted({*of_metrics, *of_rules, *outcome_preferences(contract, contract.call_event)})
+    return sorted({*of_rules, *outcome_preferences(contract, contract.call_event)})
 
 
 def _blocks_with_why(positions: PositionSet, why: str | None) -> pa.Table:

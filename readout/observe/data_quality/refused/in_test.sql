@@ -87,14 +87,13 @@ FROM unresolved ANTI JOIN rejections USING (position)
 WHERE stage <> 'close' AND (names_flag OR is_in_spans)
 UNION ALL BY NAME
 -- A row is an unjoined record whose exposure has not arrived since, or that follows the windows of its unit's exposures.
--- A slow clock dates a record a little before its exposure. The metrics' check of early events judges such records.
 SELECT variation, reason, unit_id, why, position,
     CASE WHEN exposed_at IS NOT NULL THEN 'outside' WHEN why IS NOT NULL THEN 'waived' WHEN reason = 'late' THEN 'missing' ELSE 'unexposed' END AS standing
 FROM (
     SELECT *, (
         SELECT max(time) FROM exposures
         WHERE unit = unit_id AND attribute IS NULL
-            AND if(reason = 'late', is_late AND time = unresolved.time, time <= unresolved.time + $minute)
+            AND if(reason = 'late', is_late AND time = unresolved.time, time <= unresolved.time + allowed_earliness)
     ) AS exposed_at
     FROM unresolved
     WHERE stage = 'close' AND is_in_spans

@@ -6,7 +6,10 @@ WITH letters AS (
     FROM ({refused}) LEFT JOIN source.logs USING (generation, topic, partition)
     UNION ALL BY NAME
     -- These are valid, but have no exposure, or came late in a format that cannot count late records.
-    SELECT generation, topic, partition, "offset", reason, 'close' AS stage, flag_key, variation, unit_id, event_time, is_dead_letter
+    -- A slow clock dates an outcome a little before its exposure. The metrics' check of early events judges those, but it
+    -- sees no findings and no unusable answers.
+    SELECT generation, topic, partition, "offset", reason, 'close' AS stage, flag_key, variation, unit_id, event_time, is_dead_letter,
+        if(kind = 'outcome' AND event NOT IN $call_outcomes::TEXT[], $minute, $earliness) AS allowed_earliness
     FROM unjoined
     WHERE flag_key = $flag_key AND (reason = 'no_exposure' OR (reason = 'late' AND kind IS NULL))
 ),
