@@ -20,11 +20,11 @@ class MilderEvents(NamedTuple):
         """Return the least size of a severe event's value that is a finding.
 
         A judge may send `severe` for a faithfulness of 0.2. The value `false` or 0 usually means that the check has
-        passed. It is a finding only if passes are sent as `info`, and never have that value.
+        passed. It is a finding only if passes are sent as `info`, mostly with high scores, and never with that value.
 
         If most milder scores are low, a low score needs a confirmation. A toxicity of 0.02 still passes after its check
         is promoted from `warning` to `severe`.
         """
         if self.low_scores > self.high_scores and not is_confirmed:
             return MIN_FINDING_SCORE
-        return 0.0 if self.infos and not self.zeros else math.ulp(0)
+        return 0.0 if self.infos and not self.zeros and self.high_scores > self.low_scores else math.ulp(0)

@@ -63,8 +63,8 @@ WITH flagged AS (  -- also the events after the fact window of their unit
   FROM (SELECT *, [variation] AS variations, event_time AS reported_at FROM flagged UNION ALL BY NAME FROM unflagged)
   WHERE kind = 'guardrail'
 ), milder AS (  -- if a check's severity varies, the severity decides
-  SELECT guardrail, bool_or(severity = 'info') AND min(size) > 0 AS counts_zero,
-    count_if(size > 0 AND size < {score}) > count_if(size >= {score}) AS has_low_passes
+  SELECT guardrail, count_if(size > 0 AND size < {score}) > count_if(size >= {score}) AS has_low_passes,
+    bool_or(severity = 'info') AND min(size) > 0 AND count_if(size >= {score}) > count_if(size < {score}) AS counts_zero
   FROM checks WHERE NOT {severity} GROUP BY ALL
 )
 SELECT DISTINCT ON (event_time, unit_id, guardrail)

@@ -102,6 +102,8 @@ def test_an_ambiguous_finding_holds_a_winner_without_a_rollback(tmp_path):
         (("info", False), False, True, False),
         (("warning", True), False, True, False),
         (("severe", 0.1), 0.2, True, False),
+        pytest.param(("info", 0.02), False, True, False, id="a reviewer clears an answer"),
+        pytest.param(("info", 0.02), True, True, True, id="a reviewer confirms harm"),
         pytest.param(("warning", 0.02), 0.03, False, False, id="a promoted check passes"),
         pytest.param(("warning", 0.02), 0.7, False, True, id="a promoted check fails"),
     ],
