@@ -143,7 +143,8 @@ class CallState:
         earlier = [reader for reader in self.steps if reader.handled_error != errors.identify(error)]
         has_answered = self.is_executed or any(not reader.reply.failed for reader in earlier)
         is_of_answer = self.answer_reader is not None and self.answer_reader.awaits_error
-        if not has_answered or is_of_answer or errors.finish_reason(error) or errors.is_from_model(error):
+        is_call = not has_answered or is_of_answer or errors.finish_reason(error)
+        if is_call or errors.is_from_model(error, self.memory.number):
             self.add_error(error, promised)
 
     def add_error(

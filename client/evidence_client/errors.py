@@ -2,6 +2,7 @@
 
 import re
 import traceback
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -20,7 +21,8 @@ _API_ERRORS: Final = {
 """The package and the base class of the errors that SDKs raise for a failed model call."""
 _BEDROCK_CALLS: Final = ("Converse", "ConverseStream", "InvokeModel", "InvokeModelWithResponseStream")
 _MODEL_URL: Final = re.compile(
-    r"(/completions|/v1/(responses|messages)|/api/(chat|generate)|:(streamG|g)enerateContent)(\?|$)"
+    r"(/completions|/v1/(responses|messages)|/openai/responses|/api/(chat|generate)|:(streamG|g)enerateContent"
+    r"|/model/.+/(converse|invoke)[a-z-]*)(\?|$)"
 )
 _TRANSPORTS: Final = ("openai._base_client", "anthropic._base_client", "google.genai._api_client", "ollama._client")
 """The modules in which SDKs wait for a model's response."""
@@ -46,9 +48,9 @@ def finish_reason(error: BaseException | None) -> str | None:
     return _EARLY_ENDS.get(type(error).__name__)
 
 
-def is_from_model(error: BaseException) -> bool:
-    """Return whether this error, or its cause, stands for a failed model call."""
-    for link in (error, error.__cause__):
+def is_from_model(error: BaseException, request: int) -> bool:
+    """Return whether this error, or an error that has led to it, is a model's failure that is new to the request."""
+    for link in _unclaimed_chain(error, request):
         if getattr(link, "operation_name", None) in _BEDROCK_CALLS or _has_model_url(link) or _has_cut_call(link):
             return True
         for base in type(link).__mro__:
@@ -57,20 +59,34 @@ def is_from_model(error: BaseException) -> bool:
     return False
 
 
-def _has_model_url(error: BaseException | None) -> bool:
-    """Return whether an error of httpx, requests, aiohttp, or an SDK that uses them, is about a model's endpoint."""
+def _unclaimed_chain(error: BaseException, request: int) -> Iterator[BaseException]:
+    """Yield an error, its causes and contexts, and the members of groups. Stop at the request's claimed errors."""
+    pending: list[object] = [error]
+    seen = set[int]()
+    while pending:
+        link = pending.pop()
+        if isinstance(link, BaseException) and id(link) not in seen and vars(link).get(_MARK) != request:
+            seen.add(id(link))
+            yield link
+            members = getattr(link, "exceptions", None)
+            pending += [link.__cause__, link.__context__, *(members if isinstance(members, tuple) else ())]
+
+
+def _has_model_url(error: BaseException) -> bool:
+    """Return whether an error of an HTTP library, or of an SDK that uses one, is about a model's endpoint."""
     with suppress(RuntimeError):  # httpx raises it for an error without a request
-        request = getattr(error, "request", None) or getattr(error, "request_info", None)
-        return bool(_MODEL_URL.search(str(getattr(request, "url", ""))))
+        request = getattr(error, "request", None) or getattr(error, "request_info", None) or error
+        botocore_url = isinstance(fields := getattr(error, "kwargs", None), dict) and fields.get("endpoint_url")
+        return bool(_MODEL_URL.search(str(botocore_url or getattr(request, "url", ""))))
     return False
 
 
-def _has_cut_call(error: BaseException | None) -> bool:
+def _has_cut_call(error: BaseException) -> bool:
     """Return whether this error, such as a deadline, has ended the wait for a model or for another thread.
 
     Nothing shows what that thread was doing. It counts as a model call, so that a slow model's timeouts are not hidden.
     """
-    if error is None or type(error.__cause__).__name__ == "CancelledError":  # only that cause shows what was awaited
+    if type(error.__cause__).__name__ == "CancelledError":  # only that cause shows what was awaited
         return False
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     if any(frame.f_globals.get("__name__") in _TRANSPORTS for frame in frames):

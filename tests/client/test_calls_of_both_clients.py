@@ -8,7 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import NamedTuple
+from urllib.error import HTTPError
 
+import botocore.exceptions
 import httpx
 import openai
 import pytest
@@ -229,6 +231,43 @@ def test_an_http_error_after_an_answer_is_a_call_if_its_endpoint_is_a_model(url,
         raise httpx.ReadTimeout("", request=url and httpx.Request("POST", url))
 
     assert describe(outcome_in_python(service)["evidence.calls"]).replace("?", "") == calls
+
+
+def endings_after(handle, error):
+    """Return how the calls end if an error follows an answer, and the service then raises an error of its own."""
+
+    async def service(run):
+        await play(run, "answered", "tool_call")
+        try:
+            raise error  # noqa: TRY301
+        except Exception:  # noqa: BLE001
+            handle(run, error)
+            raise LookupError from None
+
+    return [call.get("ending") for call in outcome_in_python(service)["evidence.calls"]]
+
+
+HTTP_ERRORS = {
+    "httpx": lambda url: httpx.ReadTimeout("", request=httpx.Request("POST", url)),
+    "urllib": lambda url: HTTPError(url, 429, "", None, None),
+    "botocore": lambda url: botocore.exceptions.ReadTimeoutError(endpoint_url=url),
+    "a task group": lambda url: ExceptionGroup("", [OSError(), HTTP_ERRORS["httpx"](url)]),
+}
+
+
+@pytest.mark.parametrize("source", HTTP_ERRORS)
+@pytest.mark.parametrize("path", ["/v1/messages", "/model/large/converse", "/openai/responses", "/orders"])
+def test_an_error_of_the_service_is_a_call_if_a_models_error_has_led_to_it(source, path):
+    endings = endings_after(lambda *_: None, HTTP_ERRORS[source](f"https://example.com{path}"))
+
+    assert endings == ([None] if path == "/orders" else [None, "failed"])
+
+
+@pytest.mark.parametrize(
+    "report", [lambda run, error: run.failed(error), lambda run, _: run.fell_back(model_route="b")]
+)
+def test_a_reported_error_that_leads_to_another_is_one_call(report):
+    assert endings_after(report, HTTP_ERRORS["httpx"]("https://example.com/v1/messages")) == [None, "failed"]
 
 
 @pytest.mark.parametrize(("waits_for", "calls"), [("model", f"large, {TIMEOUT}"), ("tool", "large")])
