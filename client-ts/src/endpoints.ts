@@ -5,15 +5,23 @@ import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import type { Request } from "./request.ts";
 
 const MODEL_PATH =
-  /(\/completions|\/v1\/(responses|messages)|\/api\/(chat|generate)|:(streamG|g)enerateContent|\/model\/.+\/(converse|invoke)[a-z-]*)(\?|$)/;
+  /(\/completions|\/v1\/(responses|messages)|\/openai\/responses|\/api\/(chat|generate)|:(streamG|g)enerateContent|\/model\/.+\/(converse|invoke)[a-z-]*)(\?|$)/;
 
-/** Tells the current run of each request to a model's endpoint, through `fetch` or `node:http`, while its client lives. */
+/** Where Node.js reports the requests of `fetch`, of `node:http`, and of `node:http2`, which Bedrock's SDK uses. */
+const CHANNELS = ["undici:request:create", "http.client.request.start", "http2.client.stream.created"];
+
+interface HttpMessage {
+  request?: { path: string };
+  headers?: { ":path"?: string };
+}
+
+/** Tells the current run of each request to a model's endpoint, while its client lives. */
 export function watchEndpoints(runs: WeakRef<AsyncLocalStorage<Request>>): void {
-  for (const channel of ["undici:request:create", "http.client.request.start"])
+  for (const channel of CHANNELS)
     subscribe(channel, function notice(message) {
       if (!runs.deref()) unsubscribe(channel, notice);
-      const request = runs.deref()?.getStore();
-      if (request && MODEL_PATH.test((message as { request: { path: string } }).request.path))
-        request.hasUnreportedCall = true;
+      const run = runs.deref()?.getStore();
+      const { request, headers } = message as HttpMessage;
+      if (run && MODEL_PATH.test(request?.path ?? headers?.[":path"] ?? "")) run.hasUnreportedCall = true;
     });
 }

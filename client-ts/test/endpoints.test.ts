@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer, get } from "node:http";
+import * as http2 from "node:http2";
 import type { AddressInfo } from "node:net";
 import { after, test } from "node:test";
 import { Evidence, MemoryPublisher } from "../src/index.ts";
@@ -19,6 +20,17 @@ await once(server, "listening");
 const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 after(() => server.close().closeAllConnections());
 
+/** Bedrock's SDK speaks HTTP/2. */
+async function failOverHttp2(url: string): Promise<void> {
+  const busy = http2.createServer((_, response) => response.writeHead(429).end()).listen(0, "127.0.0.1");
+  await once(busy, "listening");
+  const session = http2.connect(`http://127.0.0.1:${(busy.address() as AddressInfo).port}`);
+  await once(session.request({ ":path": new URL(url).pathname }).resume(), "end");
+  session.close();
+  busy.close();
+  throw new Error("HTTP 429");
+}
+
 const FAULTS: Record<string, (url: string) => Promise<unknown>> = {
   "a broken connection": (url) => fetch(`${url}?reset`),
   "an error status": (url) => fetch(`${url}?busy`).then(({ status }) => Promise.reject(new Error(`HTTP ${status}`))),
@@ -27,6 +39,7 @@ const FAULTS: Record<string, (url: string) => Promise<unknown>> = {
     return Promise.race([fetch(`${url}?hang`), deadline]);
   },
   "an error of node:http": (url) => once(get(`${url}?reset`), "response"),
+  "an error of node:http2": failOverHttp2,
 };
 
 for (const [name, fail] of Object.entries(FAULTS))
