@@ -4,7 +4,7 @@ docs/architecture.md has the diagram of all transitions, and a test compares it 
 
 A flag service's "OK" does not prove that traffic has moved, so only the traffic closes a rollback. A failed write is
 retried while a signal is open. A release's stop is never given up, and is written again if its candidate comes back.
-Without a release, a person is told if the variation comes back while its signal is open, unless it is mended.
+Without a release, a person is told if the variation comes back while its signal is open: that may be a restart.
 """
 
 from collections.abc import Collection
@@ -237,7 +237,7 @@ class Rollback:
         if not self.state.is_written or has_moved:
             return self
         if self.may_be_undone:
-            return self._undone() if self._may_harm_again(evidence, policy) else self
+            return self._undone() if evidence.harmful_began_at > self.changed_at + policy.grace else self
         return self._with_doubt(evidence, policy, now - last_harm_at, has_stopped=has_stopped)
 
     def reopened(self, now: Instant) -> Self:
@@ -247,15 +247,6 @@ class Rollback:
     def verified(self, finding: str, now: Instant) -> Self:
         written = self.after_write("Set by hand", now)
         return replace(written, state=RollbackState.ROLLED_BACK, finding=finding, verified_at=now)
-
-    def _may_harm_again(self, evidence: RollbackEvidence, policy: ResponsePolicy) -> bool:
-        """Return whether the variation is back for longer than the grace period, and is not seen to be mended.
-
-        Exposures show failures and fallbacks. Of other harm, such as a cost, they show nothing.
-        """
-        is_visible = all(signal.kind in {"failures", "fallbacks"} for signal in self.signals)
-        is_mended = is_visible and evidence.harmful_fault_at < self.changed_at
-        return evidence.harmful_began_at > self.changed_at + policy.grace and not is_mended
 
     def _undone(self) -> Self:
         relapses = self.relapses + (self.state is RollbackState.REOPENED)

@@ -27,8 +27,6 @@ class VariationTraffic:
     arrivals: list[int] = field(default_factory=list)
     last_began_at: Instant = 0
     last_answered_at: Instant = 0
-    last_fault_at: Instant = 0
-    """When the last request began that may have failed or fallen back."""
     last_route: ReportedRoute | None = None
     """The route of the last answer that needed no fallback."""
 
@@ -44,8 +42,6 @@ class RollbackEvidence(NamedTuple):
     read_at: Instant = 0
     is_shown_by_readout: bool = False
     """Whether the release's readout finds the stop in the lake's exposures."""
-    harmful_fault_at: Instant = 0
-    """When the harmful variation's last request began that may have failed or fallen back."""
 
     @property
     def significant_pause(self) -> Duration:
@@ -96,7 +92,6 @@ def weigh_traffic(
         harmful_began_at=max((traffic.last_began_at for traffic in harmful_traffic), default=0),
         harmful_heartbeat_at=max(harmful_heartbeats),
         harmless_answer_at=max(harmless_answers),
-        harmful_fault_at=max((traffic.last_fault_at for traffic in harmful_traffic), default=0),
     )
 
 

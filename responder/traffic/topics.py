@@ -125,8 +125,6 @@ class RecentExposures:
         traffic = self._traffic[exposure.flag].setdefault(exposure.variation, VariationTraffic())
         traffic.arrivals = sorted([*traffic.arrivals, arrived_at])[-_MAX_TIMES:]
         traffic.last_began_at = max(traffic.last_began_at, arrived_at - exposure.duration)
-        if exposure.route is None or exposure.other_model:
-            traffic.last_fault_at = max(traffic.last_fault_at, arrived_at - exposure.duration)
         if exposure.was_answered:
             traffic.last_answered_at = max(traffic.last_answered_at, arrived_at)
             traffic.last_route = exposure.route or traffic.last_route

@@ -21,7 +21,7 @@ SILENCE = RollbackEvidence([], harmful_began_at=0, harmful_heartbeat_at=0, harml
 TRAFFIC = {
     "silence": SILENCE,
     "moved": SILENCE._replace(harmless_answer_at=LATER),
-    "exposures": SILENCE._replace(harmful_arrivals=[LATER], harmful_began_at=LATER, harmful_fault_at=LATER),
+    "exposures": SILENCE._replace(harmful_arrivals=[LATER], harmful_began_at=LATER),
 }
 EVENTS = {
     "outage": lambda rollback: rollback.after_failure("down", LATER),

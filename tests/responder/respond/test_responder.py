@@ -104,9 +104,9 @@ def test_each_time_that_a_rollback_is_undone_a_person_is_told(scene, restarts):
         if restarts:
             scene.record_deliveries()
             scene.start()
-        assert scene.after(3, "candidate", fallbackUsed=True) == ["still_exposed"]
+        assert scene.after(3, "candidate") == ["still_exposed"]
         assert scene.process.rollbacks.stopped_through == {}
-        assert scene.after(3, "candidate", fallbackUsed=True) == []
+        assert scene.after(3, "candidate") == []
         assert scene.after(2) == ["rolled_back"]
 
     scene.record_deliveries()
@@ -119,33 +119,18 @@ def test_a_rollback_is_watched_for_as_long_as_its_signal_is_open(scene):
     scene.signal()
     scene.after(2)
     scene.skip(180)
-    assert scene.after(3, "candidate", fallbackUsed=True) == ["still_exposed"]
-
-
-@pytest.mark.parametrize(("kind", "fault"), [("failures", "failed"), ("fallbacks", "fallbackUsed")])
-def test_a_restart_pages_only_when_its_faults_return(scene, kind, fault):
-    scene.after(1, "candidate", **{fault: True})
-    scene.signal(kind=kind)
-    assert scene.after(2) == ["changed", "rolled_back"]
-    assert scene.after(10, "candidate") == []
-    assert scene.after(0.1, "candidate", **{fault: True}) == ["still_exposed"]
-
-
-def test_a_restart_pages_if_exposures_cannot_show_its_harm(scene):
-    scene.signal(kind="metric")
-    scene.after(2)
     assert scene.after(3, "candidate") == ["still_exposed"]
 
 
 def test_a_stray_request_does_not_undo_a_rollback(scene):
     scene.signal()
     scene.after(2)
-    assert scene.after(0.1, "candidate", fallbackUsed=True) + scene.after(10, serving=None) + scene.after(5) == []
+    assert scene.after(0.1, "candidate") + scene.after(10, serving=None) + scene.after(5) == []
     assert RollbackReader(open_storage(scene.settings.lake)).read()[SIGNAL.id].status == "rolled_back"
 
 
 def test_a_restart_is_no_failure_if_the_signal_ends_within_the_grace_period(scene):
-    scene.signal(kind="metric")
+    scene.signal()
     scene.after(2)
     restarted_at = scene.now
     scene.after(1.5, "candidate")
