@@ -20,7 +20,7 @@ from export.rows.listed_calls import CALL_SCHEMA, read_listed, start_times
 from export.rows.request_rules import NO_FLAG, RequestRules
 from export.specs import MODEL_CALLS
 from sinks.formats.arrays import DictionaryColumn, Integers, as_array, is_run_start, list_offsets
-from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
+from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set, latest_marked_row
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 from unit_metrics.kernel.calls import NO_KEY, CallMark, Codes
 from unit_metrics.kernel.usage import RequestMembers
@@ -72,7 +72,7 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table
     merged = _merge_flags(attempts, rules)
     attempt, calls = _divide(merged)
     began, ended = (merged[name].to_numpy()[attempt] for name in ("time", "ended"))
-    first_call = np.maximum.accumulate(np.arange(len(attempt)) * is_run_start(attempt))
+    first_call = latest_marked_row(is_run_start(attempt))
 
     version, variation = (DictionaryColumn.encode(merged[name]) for name in ("contract_version", "variation"))
     naming = version.zip_with(variation).take(attempt)

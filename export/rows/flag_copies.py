@@ -6,7 +6,7 @@ import numpy as np
 import pyarrow as pa
 
 from sinks.formats.arrays import DictionaryColumn, Integers, is_run_start, list_offsets, map_entries
-from unit_metrics.kernel.arrays import hash_rows, number_hashes
+from unit_metrics.kernel.arrays import hash_rows, latest_marked_row, number_hashes
 from unit_metrics.kernel.calls import NO_KEY
 
 
@@ -38,9 +38,8 @@ def number_copies(
     same_unit = number_hashes(hash_rows(key, unit))
     sizes = [-np.bincount(same)[same[rows]] for same in (same_event, same_unit)]
     rows = rows[np.lexsort([event[rows], unit[rows], *sizes[::-1], in_flag[rows]])]
-    positions = np.arange(len(rows))
     rank = np.zeros(len(time), np.int64)
-    rank[rows] = positions - np.maximum.accumulate(positions * is_run_start(in_flag[rows]))
+    rank[rows] = np.arange(len(rows)) - latest_marked_row(is_run_start(in_flag[rows]))
     return number_hashes(hash_rows(key, rank))
 
 

@@ -9,7 +9,7 @@ import pyarrow.json
 
 from contracts.durations import HOUR
 from sinks.formats.arrays import Booleans, Integers, as_array, is_run_start
-from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.arrays import Floats, latest_marked_row
 
 _FIELDS: Final = {
     "model": ("reported_model", pa.string()),
@@ -69,7 +69,7 @@ def start_times(calls: pa.Table, attempt: Integers, began: Integers, ended: Inte
     latency = _to_microseconds(calls["latency_ms"])
     elapsed = np.cumsum(latency) - latency
     is_anchor = is_run_start(attempt) | np.asarray(calls["start_ms"].is_valid())
-    anchor = np.maximum.accumulate(np.arange(len(attempt)) * is_anchor)  # the latest call whose start is known
+    anchor = latest_marked_row(is_anchor)  # the latest call whose start is known
 
     inferred = np.minimum(stated[anchor] + elapsed - elapsed[anchor], np.maximum(ended - began - latency, 0))
     start = began + np.where(is_anchor, stated, inferred)

@@ -90,6 +90,11 @@ def unit_time_keys(unit: Integers, time: Integers | Instant) -> npt.NDArray[np.c
     return keys
 
 
+def latest_marked_row(is_marked: Booleans) -> Integers:
+    """Return for each row the last marked row up to it, or 0. With `is_run_start`, that is the first row of its run."""
+    return np.maximum.accumulate(np.arange(len(is_marked)) * is_marked)
+
+
 def list_ranges(start: Integers, length: Integers) -> tuple[Integers, Integers]:
     """List all rows in the given ranges: return the index of each row's range, and the row."""
     return np.repeat(np.arange(len(start)), length), expand_ranges(start, length)

@@ -21,7 +21,7 @@ from typing import Final
 import numpy as np
 
 from sinks.formats.arrays import Booleans, Integers, is_run_start
-from unit_metrics.kernel.arrays import Floats, find_hashes, hash_rows
+from unit_metrics.kernel.arrays import Floats, find_hashes, hash_rows, latest_marked_row
 
 NO_CALL: Final = -1
 
@@ -90,7 +90,7 @@ class BillMatcher:
             return
         rows = rows[np.lexsort([order[rows], self._request[rows]])]
         request = self._request[rows]
-        first = np.maximum.accumulate(np.arange(len(rows)) * is_run_start(request))
+        first = latest_marked_row(is_run_start(request))
         running_total = np.cumsum(amount[rows])
         total = running_total - running_total[first] + amount[rows[first]]
         found = find_hashes(hash_rows(request, total), hash_rows(self._request[own_rows], amount[own_rows]))
@@ -116,7 +116,6 @@ def _as_counts(amounts: Floats) -> Integers:
 def _number_repeats(keys: Integers) -> Integers:
     """Return a hash of each key and of how often it has occurred before."""
     order = np.argsort(keys, kind="stable")
-    positions = np.arange(len(keys))
-    earlier = np.empty_like(positions)
-    earlier[order] = positions - np.maximum.accumulate(positions * is_run_start(keys[order]))
+    earlier = np.empty_like(order)
+    earlier[order] = np.arange(len(keys)) - latest_marked_row(is_run_start(keys[order]))
     return hash_rows(keys, earlier)
