@@ -10,9 +10,9 @@ import typer
 from cli.console import ExitCode, JsonOption, print_result
 from cli.progress import delayed_progress
 from contracts.errors import LakeError, NotPermitted, SettingsError
+from contracts.times import parse_time_or_age
 from operations.audit.audit import audit
 from operations.audit.topics import AuditedTopics
-from operations.dead_letters.reading import parse_time_or_age
 from operations.forget.restoring import lost_tombstones, read_copies, read_tombstones
 from runtime.clock import Clock
 from runtime.kafka.topic_reader import KafkaReader

@@ -15,7 +15,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import Instant
+from contracts.durations import Instant, parse_duration
+from contracts.errors import SettingsError
 
 MIN_TIME: Final = 946_684_800_000_000  # 2000-01-01T00:00:00Z: earlier times come from clocks that were never set
 MAX_TIME: Final = (
@@ -56,6 +57,18 @@ def parse_time(text: str) -> Instant:
         offset_minutes = int(zone_hour) * 60 + int(zone_minute or 0)
         minutes -= offset_minutes if sign == "+" else -offset_minutes
     return (minutes * 60 + int(second or 0)) * 1_000_000 + int((fraction or "")[:6].ljust(6, "0"))
+
+
+def parse_time_or_age(text: str | None, now: Instant) -> Instant | None:
+    """Return a time, given as RFC 3339 or as its age, such as `2h`; SettingsError for other text."""
+    if text is None:
+        return None
+    for parse in (parse_time, lambda age: now - parse_duration(age)):
+        try:
+            return parse(text)
+        except ValueError:
+            continue
+    raise SettingsError(f"{text[:80]!r} is not a time; write 2026-06-07T10:15:30Z, or an age such as 2h")
 
 
 def parse_times(texts: pa.StringArray) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.bool_]]:

@@ -21,13 +21,10 @@ from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import ContractBook
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
+from contracts.times import parse_time_or_age
 from contracts.wire.positions import PositionSet
 from operations.dead_letters.corrections import OldValues, RecordCorrection
-from operations.dead_letters.reading import (
-    DeadLetterFilter,
-    letter_kinds,
-    parse_time_or_age,
-)
+from operations.dead_letters.reading import DeadLetterFilter, letter_kinds
 from operations.dead_letters.settled import SettledLetters
 from operations.forget.records import ForgottenRecords, record_of
 from operations.memory import rare_gc

@@ -18,8 +18,7 @@ from contracts.durations import Instant
 from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
 from contracts.text.one_line import safe_text
-from contracts.times import format_time, to_datetime
-from operations.dead_letters.reading import parse_time_or_age
+from contracts.times import format_time, parse_time_or_age, to_datetime
 from operations.live_facts import create_live_facts
 from runtime.allocator import retain_freed_memory
 from runtime.clock import Clock

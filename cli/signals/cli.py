@@ -16,7 +16,7 @@ from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import Contract
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
-from operations.dead_letters.reading import parse_time_or_age
+from contracts.times import parse_time_or_age
 from operations.incidents import IncidentReader
 from pipeline.flag_files.directory import read_flag_files
 from pipeline.flag_files.in_use import with_steps

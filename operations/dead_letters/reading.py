@@ -5,9 +5,8 @@ from dataclasses import dataclass
 from typing import cast
 
 from contracts.dead_letters import DLQ_SUFFIX, FALLBACK_PARTITION, REASONS, DeadLetter, wrong_field
-from contracts.durations import Instant, parse_duration
+from contracts.durations import Instant
 from contracts.errors import SettingsError, TopicsUnfit
-from contracts.times import parse_time
 from contracts.wire.columns import KINDS, Kind
 from contracts.wire.positions import PositionSet, parse_position
 from runtime.kafka.topic_reader import OffsetSpan, TopicReader
@@ -67,18 +66,6 @@ class DeadLetterFilter:
             and (self.until is None or letter.failed_at_us < self.until)
             and (self.is_like_example is None or self.is_like_example(letter))
         )
-
-
-def parse_time_or_age(text: str | None, now: Instant) -> Instant | None:
-    """Return a time, given as RFC 3339 or as its age, such as `2h`; SettingsError for other text."""
-    if text is None:
-        return None
-    for parse in (parse_time, lambda age: now - parse_duration(age)):
-        try:
-            return parse(text)
-        except ValueError:
-            continue
-    raise SettingsError(f"{text[:80]!r} is not a time; write 2026-06-07T10:15:30Z, or an age such as 2h")
 
 
 def former_topics(settings: Settings) -> dict[str, Kind]:

@@ -8,7 +8,7 @@ from typing import Final
 from contracts.durations import Instant
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnknownFlag
 from contracts.text.formatting import count_of
-from operations.dead_letters.reading import parse_time_or_age
+from contracts.times import parse_time_or_age
 from operations.doctor.clocks import check_clocks
 from operations.doctor.dependence import check_independence
 from operations.doctor.exposures import check_exposures

@@ -3,7 +3,8 @@
 import pytest
 
 from contracts.errors import SettingsError
-from operations.dead_letters.reading import DeadLetterFilter, parse_time_or_age
+from contracts.times import parse_time_or_age
+from operations.dead_letters.reading import DeadLetterFilter
 from tests.support.dead_letters.letters import LATER, letter
 from tests.support.pipeline.lab import HOUR, NOON
 
