@@ -25,7 +25,7 @@ from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 
 FIRST_CHUNK_EVENTS: Final = 100_000
-MAX_CHUNK_EVENTS: Final = 800_000
+MAX_CHUNK_EVENTS: Final = 500_000
 """Chunks double between these sizes. Most thresholds are tried on the first chunks, and large chunks overlap less."""
 
 _NEWEST_EVENTS: Final = 200_000
@@ -82,6 +82,8 @@ class RuleChunks:
             variation = events.variation - ANY_VARIATION
             parts.append(events.at(counts[variation] < _NEWEST_EVENTS))
             counts += np.bincount(variation, minlength=len(counts))
+            if counts[1:].min() >= _NEWEST_EVENTS:  # the first count is that of bills
+                break
         return concatenate([self._detector.observe_nothing(), *reversed(parts)])
 
     def _divide(self) -> list[TimeSpan]:

@@ -22,7 +22,7 @@ from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.rules.thresholds import ThresholdDetector
 from signals.signal import Signal, SignalScope
-from sinks.formats.arrays import Integers
+from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -49,7 +49,8 @@ class _Measurements:
     def curves(self, worst: Callable[..., Any]) -> list[Curve]:
         """Return the curve of the whole flag, or of each variation that had traffic."""
         all_times = [until for pieces in self._pieces.values() for until, _ in pieces]
-        times = np.unique(np.concatenate([np.empty(0, int), *all_times]))
+        times = np.sort(np.concatenate([np.empty(0, int), *all_times]))
+        times = times[is_run_start(times)]  # `np.unique` would hash them, which is far slower
         curves = []
         for scope, pieces in self._pieces.items():
             if self.most_units[scope] or not any(self.most_units.values()):

@@ -9,7 +9,7 @@ rise in both variations escapes their comparison.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
@@ -198,15 +198,18 @@ class _Watch:
         windows = self._windows
         restart = self.time_range.restarts.get(self.detector.scope(self.name), 0)
         is_tested = self._is_watched & (windows - SPANS[:, np.newaxis] >= restart)
-        means = np.where(is_tested, lasting_means(self._log, windows), np.nan)
+        once = self.time_range.once
+        harm = self.detector.harm
+        all_means = once(("lasting means", self.name, harm), partial(lasting_means, self._log, windows))
+        means = np.where(is_tested, all_means, np.nan)
 
         # What is usual changes only with each hour, and when the history restarts.
-        restarts = np.searchsorted(sorted(self.history.restart_times(self.detector.harm)), windows, "right")
+        restarts = np.searchsorted(sorted(self.history.restart_times(harm)), windows, "right")
         changes = np.flatnonzero(np.diff(windows // HOUR + restarts)) + 1
         for period, period_means in zip(np.split(windows, changes), np.hsplit(means, changes), strict=True):
             if np.isnan(period_means).all():
                 continue
-            usual = self.history.usual_at(int(period[0]), self.detector.harm)
+            usual = once(("usual", self.name, harm, period[0]), partial(self.history.usual_at, int(period[0]), harm))
             if usual is None:
                 continue
 

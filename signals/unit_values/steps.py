@@ -7,7 +7,7 @@ import pyarrow as pa
 
 from contracts.flags import Metric
 from signals.unit_values.observations import IGNORED, EventArrays, StepArrays
-from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.arrays import hash_rows, order_by_unit
 from unit_metrics.kernel.call_outcomes import TimedOutcomes
 from unit_metrics.kernel.calls import Attempts
 from unit_metrics.kernel.duplicates import Copies, hash_copies
@@ -18,7 +18,8 @@ def observe_attempts(rows: EventArrays, exposures: pa.Table) -> StepArrays:
     """Add to the observations of exposures what groups them into requests."""
     attempts = Attempts.of_exposures(rows, exposures)
     columns = {name: getattr(attempts, name) for name in ("call_id", "request_key", "marks", "checksum")}
-    return StepArrays(**vars(rows) | columns, copy=hash_rows(rows.unit, hash_copies(exposures)))
+    copy = hash_copies(exposures, hash_ids=lambda _: attempts.call_id)
+    return StepArrays(**vars(rows) | columns, copy=hash_rows(rows.unit, copy))
 
 
 def observe_steps(rows: EventArrays, outcomes: pa.Table) -> StepArrays:
@@ -26,24 +27,26 @@ def observe_steps(rows: EventArrays, outcomes: pa.Table) -> StepArrays:
     return StepArrays(**vars(rows) | vars(TimedOutcomes.of_outcomes(rows, outcomes)))
 
 
-def combine_steps(metric: Metric, exposures: EventArrays, readings: EventArrays) -> EventArrays:
+def combine_steps(metric: Metric, events: EventArrays, readings: EventArrays) -> EventArrays:
     """Return the readings with a request's value on its last step, and `IGNORED` on its earlier steps.
 
-    The readings must have no duplicates, and be in order of unit and time.
+    `events` has the exposures. The readings must have no duplicates, and be in order of unit and time.
     """
-    if not (metric.needs_requests and isinstance(exposures, StepArrays) and isinstance(readings, StepArrays)):
+    if not (metric.needs_requests and isinstance(events, StepArrays) and isinstance(readings, StepArrays)):
         return readings
-    if not exposures.request_key.any():
+    if not events.request_key.any(where=events.is_exposure):
         return readings
 
-    steps = Steps.of(_distinct_attempts(exposures), TimedOutcomes.select(readings, np.arange(len(readings))))
+    steps = Steps.of(_distinct_attempts(events), TimedOutcomes.select(readings, np.arange(len(readings))))
     combined = steps.combine(metric, readings.value)
     return replace(readings, value=np.where(np.isnan(combined), IGNORED, combined))
 
 
-def _distinct_attempts(exposures: StepArrays) -> Attempts:
-    copies = Copies.without_versions(exposures.copy, exposures.time, exposures.checksum)
-    distinct = exposures.at(~copies.find_duplicates())
+def _distinct_attempts(events: StepArrays) -> Attempts:
+    rows = np.flatnonzero(events.is_exposure)
+    rows = rows[order_by_unit(events.unit[rows], events.time[rows])]
+    copies = Copies.without_versions(events.copy[rows], events.time[rows], events.checksum[rows])
+    distinct = events.at(rows[~copies.find_duplicates()])
     return Attempts(
         time=distinct.time,
         unit=distinct.unit,

@@ -36,7 +36,7 @@ class MetricTimeline:
     @cached_property
     def exposures(self) -> EventArrays:
         """All exposures, including any outside the test, in order of unit and time."""
-        return self.observations.at(self.observations.is_exposure).by_unit()
+        return EventArrays.select(self.observations, np.flatnonzero(self.observations.is_exposure)).by_unit()
 
     @cached_property
     def tested_exposures(self) -> EventArrays:
@@ -51,7 +51,7 @@ class MetricTimeline:
         for number, part in enumerate(self.metric.parts):
             readings = events.at(~events.is_exposure & (events.label == number))
             readings = deduplicate_readings(readings, self.contract.window.maximum)
-            readings = combine_steps(part, self.exposures, readings)
+            readings = combine_steps(part, events, readings)
             by_part.append(readings.at(readings.value != IGNORED))
         return by_part
 
