@@ -13,7 +13,7 @@ from sinks.formats.arrays import Booleans
 BATCH_ROWS: Final = 250_000
 """Small batches are combined up to this size, because each batch takes a few milliseconds, however small it is."""
 
-_BATCH_BYTES: Final = 48 * 2**20
+_BATCH_BYTES: Final = 32 * 2**20
 
 
 @dataclass
