@@ -73,7 +73,8 @@ def test_rules_and_their_queries_count_the_same_copy(with_copies):
 @pytest.mark.nightly
 def test_neither_a_filter_nor_the_size_of_the_lake_changes_which_copy_counts(with_copies, monkeypatch):
     query = 'SELECT unit_id, partition, topic, "offset", {} FROM events_once WHERE {} ORDER BY ALL'
-    conditions = ["event_time > (SELECT min(event_time) + INTERVAL 1 DAY FROM all_events)", "unit_id = 'user3'"]
+    is_late = "event_time > (SELECT min(event_time) + INTERVAL 1 DAY FROM all_events)"
+    conditions = [is_late, "unit_id = 'user3'", "event = 'paid'"]
     expected = [[row for row in with_copies.ask(query.format(each, "true")) if row[-1]] for each in conditions]
     units = with_copies.ask("SELECT unit_id, paid, failed FROM units_route ORDER BY ALL")
 

@@ -198,7 +198,7 @@ with_flag AS (
         if(kind = 'exposure', failed IS TRUE, failed) AS failed,
         if(kind = 'exposure', cancelled IS TRUE, cancelled) AS cancelled
     )
-    FROM copies LEFT JOIN source.surplus_copies USING (flag_key, unit_id, generation, topic, "offset")
+    FROM copies LEFT JOIN source.surplus_copies USING (flag_key, unit_id, event, generation, topic, "offset")
     WHERE is_surplus IS NOT TRUE  -- unlike an anti join, this passes a query's filters on to surplus_copies.py
 ),
 without_flag AS (

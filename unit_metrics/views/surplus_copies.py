@@ -39,8 +39,11 @@ ROWS_PER_PART: Final = 10_000_000
 ROWS_PER_PASS: Final = 50_000_000
 """Their keys take 400 MB. A larger part is read several times, for a share of its units each time."""
 
+_SHARED_BY_COPIES: Final = ("flag_key", "unit_id", "event")
+"""If a query's filter names a value of one of these columns, no other events are searched."""
+
 _SCHEMA: Final = pa.schema(
-    dict.fromkeys(["flag_key", "unit_id", "topic"], pa.string())
+    dict.fromkeys([*_SHARED_BY_COPIES, "topic"], pa.string())
     | {"generation": pa.int32(), "offset": pa.int64(), "is_surplus": pa.bool_()}
     | {"corrected_values": pa.map_(pa.string(), pa.float64())}
     | {"corrected_attributes": pa.map_(pa.string(), pa.string()), "corrected_calls": pa.string()}
@@ -75,9 +78,9 @@ def create_surplus_copies(connection: duckdb.DuckDBPyConnection, lake: LakePart,
 
 
 def _read(lake: LakePart, progress: Progress, _: Sequence[str], condition: pc.Expression) -> Iterator[pa.RecordBatch]:
-    """Yield the surplus copies; only those of one flag or unit if the query's filter names one."""
+    """Yield the surplus copies that the query's filter may need."""
     named = ds.get_partition_keys(condition)
-    filters = [f"{name} = {literal(named[name])}" for name in ("flag_key", "unit_id") if named.get(name)]
+    filters = [f"{name} = {literal(named[name])}" for name in _SHARED_BY_COPIES if named.get(name)]
     snapshot = lake.snapshot.with_files_of(flags_of_query(lake.snapshot, _SCHEMA, condition))
     # After a change of the topics, a unit's events are in several partitions.
     parts = group_partitions(snapshot, ROWS_PER_PART) if snapshot.generation == 1 else [snapshot]
@@ -130,7 +133,7 @@ def _find_surplus(records: LakeRecords, condition: str) -> Iterator[pa.RecordBat
         ),
         judged AS (
             SELECT
-                flag_key, unit_id, copies.topic, copies.generation, copies."offset",
+                flag_key, unit_id, event, copies.topic, copies.generation, copies."offset",
                 copies.generation = counted.generation AND copies."offset" = counted."offset" AS is_counted,
                 counted.kind IS NULL OR 1 < row_number() OVER (
                     PARTITION BY flag_key, unit_id, copy, event_time
