@@ -12,30 +12,31 @@ from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.templates import UNIT_EVENT_KEY
 
 _IS_CHOSEN: Final = "event_id IS NULL AND event_time >= make_timestamptz($since)"
-_IS_READ: Final = f"list_contains($names, coalesce(guardrail, event)) AND {_IS_CHOSEN}"
-_POSITION: Final = 'unit_id, checksum, partition, "offset"'
-_COUNTED: Final = f"count(*) - count(DISTINCT hash(unit_id, {PLAIN_CHECKSUM_SQL}))"
+_IS_READ: Final = "list_contains($names, coalesce(guardrail, event))"
+_IS_READ_OUTCOME: Final = f"kind = 'outcome' AND checksum IS NOT NULL AND {_IS_READ}"
+_COLUMNS: Final = 'flag_key, unit_id, kind, event, guardrail, event_id, event_time, checksum, partition, "offset"'
+_COUNTS: Final = "count(copy) - count(DISTINCT copy), count(content) - count(DISTINCT content)"
+_CONTENT: Final = f"if({_IS_READ_OUTCOME}, hash(unit_id, {PLAIN_CHECKSUM_SQL}), NULL) AS content"
 
 _WITH_FLAG: Final = f"""
-    SELECT count(*), 0 FROM unjoined WHERE flag_key = $flag_key AND reason = 'duplicate' AND {_IS_CHOSEN}
-    UNION ALL
-    SELECT count(*) - count(DISTINCT hash(unit_id, {COPY_KEY_SQL})), 0
-    FROM source.open_events
-    WHERE flag_key = $flag_key AND {_IS_CHOSEN}
-    UNION ALL
-    SELECT 0, {_COUNTED}
-    FROM (
-        SELECT {_POSITION} FROM events WHERE flag_key = $flag_key AND kind = 'outcome' AND {_IS_READ}
+    WITH records AS (
+        SELECT {_COLUMNS}, true AS is_open FROM source.open_events
         UNION ALL
-        SELECT {_POSITION} FROM source.open_events WHERE flag_key = $flag_key AND kind = 'outcome' AND {_IS_READ}
+        SELECT {_COLUMNS}, false FROM events WHERE {_IS_READ_OUTCOME}
+    ),
+    hashed AS (
+        SELECT if(is_open, hash(unit_id, {COPY_KEY_SQL}), NULL) AS copy, {_CONTENT}
+        FROM records
+        WHERE flag_key = $flag_key AND {_IS_CHOSEN}
     )
-    WHERE checksum IS NOT NULL
+    SELECT {_COUNTS} FROM hashed
+    UNION ALL
+    SELECT count(*), 0 FROM unjoined WHERE flag_key = $flag_key AND reason = 'duplicate' AND {_IS_CHOSEN}
 """
 
 _WITHOUT_FLAG: Final = f"""
-    SELECT count(*) - count(DISTINCT hash(unit_id, {UNIT_EVENT_KEY})), 0 FROM unit_events WHERE {_IS_READ}
-    UNION ALL
-    SELECT 0, {_COUNTED} FROM unit_events WHERE kind = 'outcome' AND checksum IS NOT NULL AND {_IS_READ}
+    SELECT {_COUNTS}
+    FROM (SELECT hash(unit_id, {UNIT_EVENT_KEY}) AS copy, {_CONTENT} FROM unit_events WHERE {_IS_READ} AND {_IS_CHOSEN})
 """
 
 
