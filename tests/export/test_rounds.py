@@ -13,8 +13,8 @@ from contracts.durations import DAY, HOUR, MINUTE, SECOND
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
 from contracts.flags import load_contract
 from contracts.wire.markers import VERSION_MARKER
-from export.comparisons import tables as comparison_tables
 from export.comparisons.comparison_files import ComparisonTask
+from export.comparisons.experiments import ExperimentReader
 from export.comparisons.tables import ComparisonLane
 from export.destination.delta_table import DeltaFiles
 from export.export import PUBLISH_AFTER
@@ -25,7 +25,6 @@ from signals.store import SignalStore
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractStore
 from sinks.relay_losses import RelayLosses, write_relay_losses
-from sinks.snapshot import list_snapshot
 from sinks.storage import LocalStorage
 from sinks.worker_reports import write_report
 from tests.support.exported_tables import Exported, expire, forget
@@ -400,12 +399,13 @@ def test_a_slow_look_at_all_flags_leaves_a_step_its_time_for_comparisons(exporte
     call_other_flag(play, 2.2, "eve", "control")
     play.call(2.2, "dan", "control")
     play.work(close=False)
+    of_flag = ExperimentReader.of_flag
 
     def list_slowly(*arguments):
         exported.clock.ahead += PUBLISH_AFTER
-        return list_snapshot(*arguments)
+        return of_flag(*arguments)
 
-    monkeypatch.setattr(comparison_tables, "list_snapshot", list_slowly)
+    monkeypatch.setattr(ExperimentReader, "of_flag", list_slowly)
     assert exported.export.update_comparisons(ComparisonLane("quick", lambda task: task()))
 
 
