@@ -5,6 +5,7 @@ import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -135,11 +136,10 @@ class ExperimentReader:
     """Lists the experiments of many flags. It reads what they share once, so its cost is linear in the flags."""
 
     def __init__(self, lake: str, state: LakeState) -> None:
-        storage = open_storage(lake)
+        self._storage = open_storage(lake)
         self._lake = lake
         self._state = state
-        self.listing = LakeListing(storage)
-        self._metadata = MetadataReader(storage)
+        self.listing = LakeListing(self._storage)
 
         self._record_offsets = defaultdict[str, set[object]](set)
         """The offsets of each flag's first and last records in each partition. They change with each new record."""
@@ -160,6 +160,11 @@ class ExperimentReader:
         keys = _experiment_keys(snapshot.contracts)
         is_removed = flag_key in self._state.removed_flags or snapshot.contracts[-1].experiment_key is None
         return [Experiment(key, lake, snapshot, inputs, fingerprint, is_removed and key == keys[-1]) for key in keys]
+
+    @cached_property
+    def _metadata(self) -> MetadataReader:
+        """Read on first use, so that a damaged file fails `of_flag`, and not the whole export."""
+        return MetadataReader(self._storage)
 
 
 def _metadata_before(metadata: FlagMetadata, until: Instant) -> list[object]:

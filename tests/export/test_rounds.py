@@ -460,6 +460,21 @@ def test_a_damaged_file_of_the_lake_holds_only_the_events_of_its_flags(exported)
     assert (exported.ask(counts), exported.result.problems) == ([("other", 2), ("route", 6)], [])
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize("name", ["relay/losses.json", "imports/000000.json"])
+def test_a_damaged_file_that_all_comparisons_read_holds_up_no_deletion(exported, name):
+    play = exported.play
+    forget(play, "ada_77")
+    play.storage.replace(name, b"{")
+    exported.run()
+    assert exported.result.problems[0].startswith(f"route keeps its earlier rows: {name} is damaged")
+    assert exported.files_with("ada_77") == []
+
+    play.storage.delete(name)
+    exported.run()
+    assert (exported.ask("SELECT count(*) FROM units"), exported.result.problems) == ([(2,)], [])
+
+
 def test_a_lake_that_has_vanished_empties_no_table(exported, tmp_path):
     exported.play.root.rename(tmp_path / "unmounted")
     for update in (exported.export.update_events, lambda: exported.export.update_comparisons(ComparisonLane("any", 0))):
