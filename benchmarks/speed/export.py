@@ -29,7 +29,7 @@ from sinks.exports import read_exports
 from sinks.storage import open_storage
 from tests.support.lake.object_stores import Minio, minio_server
 
-_WARM_UP_MINUTES: Final = 8
+_WARM_UP_MINUTES: Final = 5
 _SAMPLE_S: Final = 10
 _SPEND: Final = "SELECT sum(values['estimatedCost']) FROM {} WHERE event = 'ai_model_call' AND {} >= current_date - 7"
 
@@ -93,6 +93,7 @@ def _measure(
         yield "last week's spend, from the files and from the view", f"{plain:.1f} and {view:.1f} s of CPU"
 
     first.catch_up(*others)
+    started = time.time_ns() // 1_000
     with running(settings) as programs:
         programs.start("evidence_pipeline", "worker")
         if minio:
@@ -102,6 +103,9 @@ def _measure(
             of_worker = (_count_requests(minio) - before) / 3
         programs.start("evidence_pipeline", *command, "--every", "5m")
         first.go_on(60 * min(_WARM_UP_MINUTES, minutes), *others)
+        # The traffic during the first export is a backlog. Its age would count as the running export's delay.
+        while not minio and minutes > _WARM_UP_MINUTES and newest_event(place) < started:
+            first.go_on(_SAMPLE_S, *others)
 
         before = _count_requests(minio) if minio else 0
         yield from _watch(programs, visits, minutes)
