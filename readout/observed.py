@@ -267,6 +267,8 @@ class MetricStats:
     """By the name of the metric or its part."""
     without_outages: SamplePair | None = None
     """Like `overall`, without the times of the candidate's `outages`; None if there are none."""
+    has_only_control_failed: bool = False
+    """Whether there are such outages, and all of them are control's."""
 
 
 @dataclass(frozen=True, slots=True)

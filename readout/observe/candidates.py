@@ -92,7 +92,9 @@ class CandidateReader:
 
     def _with_outages(self, stats: CandidateStats) -> CandidateStats:
         """Add the outages of either variation in an A/B test, and the metrics without those times."""
-        outages = find_outages(self.population, self.candidate) if self.population.phase == "ab" else []
+        if self.population.phase != "ab":
+            return stats
+        outages, are_of_control = find_outages(self.population, self.candidate)
         if not outages:
             return stats
 
@@ -100,7 +102,9 @@ class CandidateReader:
         metric_stats = dict(stats.metrics)
         for metric in self.population.history.contract.all_metrics:
             sampler, _ = reader._prepare_sampler(metric)
-            metric_stats[metric.name] = replace(stats.metrics[metric.name], without_outages=sampler.pair())
+            metric_stats[metric.name] = replace(
+                stats.metrics[metric.name], without_outages=sampler.pair(), has_only_control_failed=are_of_control
+            )
         times = [(to_datetime(span.since), to_datetime(span.until)) for span in outages]
         return replace(stats, metrics=metric_stats, outages=times)
 

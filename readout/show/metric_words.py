@@ -21,7 +21,7 @@ from readout.format import (
     plain,
     unit_name,
 )
-from readout.result import EffectRow, FullReadout, MetricRow, TraceRow, shown_difference
+from readout.result import GOOD_VERDICTS, EffectRow, FullReadout, MetricRow, TraceRow, shown_difference
 
 VERDICTS: Final = {
     "better": "better",
@@ -118,6 +118,9 @@ def _describe_confidence(rows: Sequence[MetricRow]) -> Iterator[str]:
 def _describe_strict_verdicts(rows: Sequence[MetricRow]) -> Iterator[str]:
     if names := dict.fromkeys(plain(row.name) for row in rows if row.verdict == "worse" and row.margin_is_default):
         yield f"The flag file has no margin for {join_names(names)}, so any significant regression counts as worse."
+    excused = (row for row in rows if row.cause == "outage" and row.verdict in GOOD_VERDICTS)
+    if names := dict.fromkeys(plain(row.name) for row in excused if not _has_unconfirmed_gain(row)):
+        yield f"The figures for {join_names(names)} leave out control's outage, whose failed requests flatter control."
 
 
 def _has_unconfirmed_gain(row: EffectRow) -> bool:

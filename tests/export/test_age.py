@@ -76,7 +76,7 @@ def test_a_start_and_a_round_read_and_keep_as_much_at_any_age(tmp_path, hashed):
         reads = []
         for _ in range(2):
             hashed.clear()
-            play.call(play.now + 0.001, "bob_88", "candidate")
+            play.call(play.now + 0.001, "bob_88", "control")  # a variation's first answer would rewrite its day
             play.work(close=False)
             assert [name.partition("/")[0] for name in restarted.round()] == ["events_once", "model_calls", "requests"]
             reads.append(len(hashed))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from readout.show.metric_words import footnotes
 from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row, said
 from tests.support.readout.scenarios import better
 
@@ -38,6 +39,21 @@ def test_a_win_must_hold_without_an_outage_of_control(tmp_path, gain, days, fail
     result = play.read()
     assert result.proposal == proposal, said(result)
     assert (f"had an outage: {at(1).day} " in said(result)) == (proposal == "continue")
+
+
+@pytest.mark.nightly(except_for=["control-1-True"])
+@pytest.mark.parametrize(
+    ("failing", "price", "is_good"), [("control", 1, True), ("control", 1.5, False), ("candidate", 1.5, False)]
+)
+def test_the_cheap_requests_of_an_outage_decide_nothing(tmp_path, failing, price, is_good):
+    play = with_guardrail(tmp_path, metric("cost", "mean", "mean", "decrease") | {"margin": "10%"})
+    for day, unit, variation in play.units(0, 4, 3_000):
+        fails = variation == failing and 1 <= day < 2.3
+        cost = 0.01 if fails else price if variation == "candidate" else 1
+        play.call(day, unit, variation, 0.7, cost, ran={"failed": fails})
+    result = play.read()
+    assert (row(result, "extra").verdict == "as_good") == is_good, said(result)
+    assert ("leave out control's outage" in " ".join(footnotes(result))) == is_good
 
 
 @pytest.mark.nightly(except_for=["account_id-60-True"])
