@@ -60,6 +60,10 @@ def without_young_failures(events: CallEvents, factor_of: Callable[[int], int]) 
     young_ages = [np.sort(age[is_young & (events.variation == variation)]) for variation in variations]
     observed = factors[:, None] * np.array([np.searchsorted(ages, spans) for ages in young_ages])
 
+    # A count that is scaled up from a sample has the variance of its mean times the sampling factor.
+    expected_of_flag = failures.sum() * spans / usual_time
+    variance_of_flag = expected_of_flag * factors.max()
+
     is_kept = np.ones(len(events), bool)
     for variation in variations:
         # The failures of the other variations show how much of their usual traffic these still have.
@@ -69,7 +73,8 @@ def without_young_failures(events: CallEvents, factor_of: Callable[[int], int]) 
 
         usual_rate = max(failures.sum() / max(calls.sum(), 1), failures[variation] / max(calls[variation], 1))
         expected = usual_rate * (calls.sum() - kept_by_others) * spans / usual_time
-        chance = 3 * np.sqrt(failures.sum() * spans / usual_time * factors.max() + expected * factors[variation])
+        own_variance = expected * factors[variation]
+        chance = 3 * np.sqrt(variance_of_flag + own_variance)
         if (observed[variation] <= 2 * expected + chance).all():  # the traffic may have doubled
             is_kept &= ~(is_young & (events.variation == variation))
     return events.at(is_kept)
