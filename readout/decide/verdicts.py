@@ -121,10 +121,11 @@ def judge(
     # Show no values for an unusable source: its few matching rows, and the default zeros, would mislead.
     pair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE) if stats.coverage.problem else stats.overall
     sequential = _Analysis(metric, stats, pair, criteria, context).judge()
-    if stats.has_only_control_failed and stats.without_outages and sequential.name not in GOOD_VERDICTS:
+    is_held_by_interval = sequential.cause == "interval" and sequential.name not in GOOD_VERDICTS
+    if is_held_by_interval and stats.has_only_control_failed and stats.without_outages:
         # Failed requests are cheap and fast, so an outage must not make control the harder one to match.
         healthy = _Analysis(metric, stats, stats.without_outages, criteria, context).judge()
-        if sequential.cause == "interval" and healthy.name in GOOD_VERDICTS:
+        if healthy.name in GOOD_VERDICTS:
             return healthy._replace(cause="outage")
     if final_criteria is None or stats.final is None:
         return sequential
