@@ -57,6 +57,7 @@ def main() -> None:
         deployment = stack.enter_context(testbed.run(topics))
         place = f"{minio.lake}-tables" if minio else str(deployment.home / "tables")
         visits = [Visits(topics, options.rate / len(flags), since, flag) for flag in flags]
+        visits[0].linger_ms = 1_000  # the export reads only the lake, and small batches cost the broker half a core
 
         print("| measure | result |\n|---|---:|")
         for name, result in _measure(deployment.settings, visits, place, options.minutes, minio):

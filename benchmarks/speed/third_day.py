@@ -55,6 +55,8 @@ class Visits:
         self.until = since
         """The time up to which events are published, in seconds since the epoch."""
         self.events = 0
+        self.linger_ms = 20
+        """How long live events wait for their batch; by default, as long as in our Python client."""
         self._requests_per_second = rate / _EVENTS_PER_REQUEST
         self._rng = random.Random(f"{flag_key} {since}")  # noqa: S311 - synthetic
         self._settings = settings
@@ -77,13 +79,13 @@ class Visits:
             producer.flush()
 
     def go_on(self, seconds: float, *smaller: "Visits") -> None:
-        """Publish in real time, with the batching of our Python client."""
-        producer = self._producer(linger_ms=20)
+        """Publish in real time."""
+        producer = self._producer(self.linger_ms)
         end = time.time() + seconds
         while (now := time.time()) < end:
             for visits in (self, *smaller):
                 visits.publish(producer, now)
-            producer.poll(0.005)
+            producer.poll(self.linger_ms / 4_000)
         producer.flush()
 
     def _producer(self, linger_ms: int) -> Producer:
