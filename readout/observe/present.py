@@ -8,7 +8,7 @@ from contracts.durations import Instant
 from contracts.releases.steps import Step
 from contracts.releases.summaries import summarize_releases
 from contracts.times import to_microseconds
-from readout.observe.live.activity import ActivityReader
+from readout.observe.live.activity import read_activity
 from readout.observe.live.model_health import read_model_health
 from readout.observe.live.protection import protection_of, rollbacks_in_effect
 from readout.observe.metadata import FlagMetadata
@@ -84,7 +84,7 @@ def _add_running_state(
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
     rollbacks = rollbacks_in_effect(observed.signals, rollback_records, history.traffic)
     stopped_at = _rollback_time(rollbacks, last_step)
-    activity = ActivityReader(storage, contract, until=now_us).read(now_us)
+    activity = read_activity(storage, contract, now_us)
     health = read_model_health(storage, contract, activity, metadata.reviews, now_us, planned=winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
     is_testing = not contract.states or contract.state_at(now_us) in _TESTING_STATES
@@ -100,7 +100,7 @@ def _add_running_state(
         plan=plan,
         retention_warnings=[*map(str, shortfalls)],
         right_now=activity,
-        before_rollback=ActivityReader(storage, contract, until=stopped_at).read(stopped_at) if stopped_at else None,
+        before_rollback=read_activity(storage, contract, stopped_at) if stopped_at else None,
         model_health=health,
         rollbacks=rollbacks,
         protection=protection.under(guard),

@@ -5,6 +5,7 @@ A request is what a user asked for. Most services publish it as one attempt. Gat
 `bills` add what a gateway knows, and `usage` says whether a total is complete.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cached_property
@@ -131,6 +132,11 @@ class Requests:
             is_cached=by_outcome.any(outcomes.is_cached) & ~by_outcome.any(has_cost & ~outcomes.is_cached),
         )
         return requests, usage
+
+    @classmethod
+    def concatenate(cls, parts: Sequence[Self]) -> Self:
+        """Return the requests of all parts. Each `last_attempt` remains a row of its own part's events."""
+        return cls(*(np.concatenate([getattr(part, name) for part in parts]) for name in cls.__dataclass_fields__))
 
     @property
     def is_answered(self) -> Booleans:

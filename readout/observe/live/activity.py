@@ -1,27 +1,24 @@
-"""Summarises a flag's requests of the last hour. It needs no metric, and opens only files with events of that hour."""
+"""Summarises a flag's requests of the last hour."""
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 import numpy as np
-import pyarrow.compute as pc
 
-from contracts.durations import HOUR, MINUTE, SECOND, Instant
+from contracts.durations import MINUTE, SECOND, Instant
 from contracts.flags import Contract
 from contracts.times import to_datetime
 from readout.format import finite_or_none, to_second
 from readout.live_result import ActivityStep, RecentActivity, RequestSummary
 from readout.observe.live.changes import end_times, find_outage, harm_since, split_since
-from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
+from readout.observe.live.last_hour import LastHour, count_parts
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import Integers
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import Floats
-from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents, select_bills
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
-from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded
 from unit_metrics.kernel.requests import Requests
 from unit_metrics.kernel.spans import ALL_TIME
 
@@ -36,54 +33,38 @@ _MIN_REQUESTS_PER_STEP: Final = 10
 class ActivityReader:
     """Keeps the last hour in memory, so that each further call reads only the new files."""
 
-    def __init__(self, storage: Storage, contract: Contract, until: Instant = ALL_TIME.until) -> None:
-        """`until` saves reading and keeping later events, for a reader that is used once."""
-        self._until = until
+    def __init__(self, storage: Storage, contract: Contract) -> None:
         self._storage = storage
         self._contract = contract
-        self._positions: dict[int, ReadPosition] = {}
-        self._events = CallEvents.empty(contract)
-        self._is_excluded = np.zeros(0, bool)
-        """For each of these events, whether the flag file leaves its exposure out of the test."""
+        self._parts: list[LastHour] = []
 
     def read(self, now: Instant) -> RecentActivity:
         """Read the events that are new since the last call, and return the activity of the hour before `now`."""
-        since = (now - HOUR) // MINUTE * MINUTE + MINUTE  # the first whole minute
-        self._read_new_events(since)
-        requests = self._events.at(self._events.time <= now).requests(since)
-        return _summarise_hour(self._contract, requests, self._events.unit[self._is_excluded], now)
-
-    def _read_new_events(self, since: Instant) -> None:
-        flag_key = self._contract.flag_key
-        columns = {*CALL_COLUMNS, "segments", *exclusion_columns(self._contract)}
         manifests = newest_manifests(self._storage)
-        needs_tables = any(_may_have_closed(manifest, since) for manifest in manifests)
-        windows = {flag_key: self._contract.window_us} if needs_tables else {}
-        event_filter = EventFilter(since, columns, [flag_key], windows, self._until, with_unit_events=True)
-        new_events = NewEvents(self._storage, event_filter, dict(self._positions))
-
-        is_recent = self._events.time >= since
-        parts = [self._events.at(is_recent)]
-        exclusions = [self._is_excluded[is_recent]]
-        for source, events in new_events.read(manifests):
-            if source == UNIT_EVENTS_SOURCE:
-                of_flag = select_bills(events, self._contract.call_event)
-            else:
-                of_flag = events.filter(pc.equal(events["flag_key"], flag_key))
-            calls = CallEvents.of(self._contract, of_flag)
-            is_kept = calls.is_needed & (calls.time <= self._until)
-            parts.append(calls.at(is_kept))
-            exclusions.append((calls.is_exposure & is_excluded(self._contract, of_flag))[is_kept])
-        self._events = CallEvents.followed_by(*parts)
-        self._is_excluded = np.concatenate(exclusions)
-        self._positions = new_events.positions
+        count = count_parts(manifests, self._contract.flag_key, now)
+        if count > len(self._parts):
+            self._parts = [LastHour(self._storage, self._contract, ALL_TIME.until) for _ in range(count)]
+        return _summarise_hour(self._contract, *_read_parts(self._parts, len(self._parts), manifests, now), now)
 
 
-def _may_have_closed(manifest: Manifest, since: Instant) -> bool:
-    """Return whether the tables may have events from a time on. By default, all events of the last hour are open."""
-    if not manifest.closes:  # they may be archived, or of an earlier generation
-        return True
-    return any(close.everything or close.closed_through - close.allowed_lateness > since for close in manifest.closes)
+def read_activity(storage: Storage, contract: Contract, until: Instant) -> RecentActivity:
+    """Return the activity of the hour before a time. Only one part's events are in memory at once."""
+    manifests = newest_manifests(storage)
+    count = count_parts(manifests, contract.flag_key, until)
+    parts = (LastHour(storage, contract, until) for _ in range(count))
+    return _summarise_hour(contract, *_read_parts(parts, count, manifests, until), until)
+
+
+def _read_parts(
+    parts: Iterable[LastHour], count: int, manifests: Sequence[Manifest], now: Instant
+) -> tuple[Requests, Integers]:
+    """Like `LastHour.read`, for all partitions. A partition has all events of its units."""
+    results = (
+        part.read([manifest for manifest in manifests if manifest.partition % count == number], now)
+        for number, part in enumerate(parts)
+    )
+    requests, excluded_units = zip(*results, strict=True)
+    return Requests.concatenate(requests), np.concatenate(excluded_units)
 
 
 def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Integers, now: Instant) -> RecentActivity:
@@ -106,7 +87,7 @@ def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Inte
     present = _summarise_variations(contract, in_split.at(end_times(in_split) >= harm_time))
     since = harm_time or split_time
 
-    served = dict(_by_variation(contract, in_split))
+    served = {name for name, _ in _by_variation(contract, in_split)}
     eligible = requests.at(~np.isin(requests.unit, excluded_units))
     outages = {name: find_outage(own) for name, own in _by_variation(contract, eligible) if name in served}
 
