@@ -11,7 +11,8 @@ from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_microseconds
 from readout.decide.explain import explanation
 from readout.live_result import RequestSummary
-from readout.observe.live.activity import ActivityReader
+from readout.observe.live import last_hour
+from readout.observe.live.activity import ActivityReader, read_activity
 from readout.observe.live.protection import protection_of
 from readout.observe.traffic.splits import period_rows_of_times
 from readout.show import words
@@ -23,8 +24,10 @@ from signals.incident_status import IncidentStatus
 from signals.incidents import incidents_of
 from signals.responses import RollbackRecord
 from signals.store import SignalStore
+from sinks.committing.lineage import newest_manifests
 from sinks.responder_presence import ResponderPresence
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, split, status
+from tests.support.readout.slicing import PartitionedPlay
 from tests.support.signals.example import SIGNAL
 from unit_metrics.history.history import DeclaredSplit
 from unit_metrics.kernel.spans import ALL_TIME
@@ -80,6 +83,27 @@ def test_the_last_hour_counts_each_request_once_whether_its_window_is_open_or_cl
     }
     assert (activity.step, len(activity.steps)) == (60, 41)
     assert ActivityReader(play.storage, play.contract()).read(now) == activity
+
+
+def test_the_last_hour_is_the_same_if_a_growing_flag_is_read_in_parts(tmp_path, monkeypatch):
+    play = PartitionedPlay(tmp_path, partitions=3, exclusions=["staff"])
+    reader = ActivityReader(play.storage, play.contract())
+    play.traffic(0, 10 * MINUTE, 60)
+    play.work(close=False)
+    reader.read(to_microseconds(at(11 * MINUTE)))
+
+    for day, unit, variation in play.units(11 * MINUTE, 20 * MINUTE, 90):
+        segments = ["staff"] if unit.endswith("0") else []
+        play.expose(day, unit, variation, failed=True, traceId=unit, segments=segments)
+        play.expose(day + MINUTE / 60, unit, variation, failed=variation == "candidate", traceId=unit)
+    play.work(close=False)
+    now = to_microseconds(at(21 * MINUTE))
+    whole = read_activity(play.storage, play.contract(), now)
+    assert [*whole.outages] == ["candidate"]
+
+    monkeypatch.setattr(last_hour, "EVENTS_PER_PART", 200)
+    assert last_hour.count_parts(newest_manifests(play.storage), "route", now) == 2
+    assert read_activity(play.storage, play.contract(), now) == reader.read(now) == reader.read(now) == whole
 
 
 @pytest.mark.slow
