@@ -58,3 +58,15 @@ for (const [name, fail] of Object.entries(FAULTS))
         path === MODEL ? [undefined, "failed"] : [undefined],
       );
     });
+
+for (const service of ["google.cloud.aiplatform.v1.PredictionService", "google.firestore.v1.Firestore"])
+  test(`a failed gRPC call of ${service} is listed only for a model`, async () => {
+    const published = new MemoryPublisher();
+    const answering = new Evidence(published).run(assignment, async (run) => {
+      run.executed({ modelRoute: "large" }, { cost: 1 });
+      await failOverHttp2(`${origin}/${service}/Call`);
+    });
+    await assert.rejects(answering);
+    const calls = (published.outcomes[0] as Record<string, unknown>)["evidence.calls"] as unknown[];
+    assert.equal(calls.length, service.endsWith("PredictionService") ? 2 : 1);
+  });

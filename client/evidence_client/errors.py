@@ -1,4 +1,7 @@
-"""Reads the exceptions of model calls. Their messages may quote a prompt, and are never read."""
+"""Reads the exceptions of model calls. Their messages may quote a prompt, and are never read.
+
+Uses the private `_state.method` of gRPC's errors, since nothing else names the call that has failed.
+"""
 
 import re
 import traceback
@@ -22,9 +25,13 @@ _API_ERRORS: Final = {
 _BEDROCK_CALLS: Final = ("Converse", "ConverseStream", "InvokeModel", "InvokeModelWithResponseStream")
 _MODEL_URL: Final = re.compile(
     r"(/completions|/v1/(responses|messages)|/openai/responses|/api/(chat|generate)|:(streamG|g)enerateContent"
-    r"|/model/.+/(converse|invoke)[a-z-]*)(\?|$)"
+    r"|/model/.+/(converse|invoke)[a-z-]*"
+    r"|\.(PredictionService|GenerativeService|GRPCInferenceService)/\w+|/xai_api\.Chat/\w+)(\?|$)"  # gRPC
 )
-_TRANSPORTS: Final = ("openai._base_client", "anthropic._base_client", "google.genai._api_client", "ollama._client")
+_TRANSPORTS: Final = re.compile(
+    r"(openai|anthropic)\._base_client|google\.genai\._api_client|ollama\._client"
+    r"|google\..+\.services\.(prediction|generative)_service\..+|xai_sdk\.\w+\.chat|tritonclient\.grpc.*"
+)
 """The modules in which SDKs wait for a model's response."""
 _THREAD_WAITS: Final = (
     "concurrent.futures._base.result",
@@ -73,11 +80,12 @@ def _unclaimed_chain(error: BaseException, request: int) -> Iterator[BaseExcepti
 
 
 def _has_model_url(error: BaseException) -> bool:
-    """Return whether an error of an HTTP library, or of an SDK that uses one, is about a model's endpoint."""
+    """Return whether an error of gRPC, of an HTTP library, or of an SDK that uses one, is about a model's endpoint."""
     with suppress(RuntimeError):  # httpx raises it for an error without a request
         request = getattr(error, "request", None) or getattr(error, "request_info", None) or error
         botocore_url = isinstance(fields := getattr(error, "kwargs", None), dict) and fields.get("endpoint_url")
-        return bool(_MODEL_URL.search(str(botocore_url or getattr(request, "url", ""))))
+        grpc_method = getattr(getattr(error, "_state", None), "method", None)
+        return bool(_MODEL_URL.search(str(botocore_url or grpc_method or getattr(request, "url", ""))))
     return False
 
 
@@ -89,7 +97,7 @@ def _has_cut_call(error: BaseException) -> bool:
     if type(error.__cause__).__name__ == "CancelledError":  # only that cause shows what was awaited
         return False
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-    if any(frame.f_globals.get("__name__") in _TRANSPORTS for frame in frames):
+    if any(_TRANSPORTS.fullmatch(str(frame.f_globals.get("__name__"))) for frame in frames):
         return True
     return any(f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}" in _THREAD_WAITS for frame in frames[-1:])
 

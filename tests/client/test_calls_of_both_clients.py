@@ -11,6 +11,7 @@ from typing import NamedTuple
 from urllib.error import HTTPError
 
 import botocore.exceptions
+import grpc
 import httpx
 import openai
 import pytest
@@ -261,6 +262,41 @@ def test_an_error_of_the_service_is_a_call_if_a_models_error_has_led_to_it(sourc
     endings = endings_after(lambda *_: None, HTTP_ERRORS[source](f"https://example.com{path}"))
 
     assert endings == ([None] if path == "/orders" else [None, "failed"])
+
+
+@pytest.mark.parametrize(
+    ("method", "is_model"),
+    [
+        ("/google.cloud.aiplatform.v1.PredictionService/GenerateContent", True),
+        ("/inference.GRPCInferenceService/ModelInfer", True),
+        ("/google.firestore.v1.Firestore/Commit", False),
+    ],
+)
+def test_a_failed_grpc_call_after_an_answer_is_listed_if_it_is_a_models(method, is_model):
+    server = grpc.server(ThreadPoolExecutor(1))
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    channel = grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)])
+    with channel, pytest.raises(grpc.RpcError) as unimplemented:
+        channel.unary_unary(method)(b"")
+    server.stop(None).wait()
+
+    assert endings_after(lambda *_: None, unimplemented.value) == [None, "failed"][: 1 + is_model]
+
+
+@pytest.mark.parametrize(
+    ("module", "is_model"),
+    [
+        ("google.cloud.aiplatform_v1.services.prediction_service.async_client", True),
+        ("google.ai.generativelanguage_v1beta.services.generative_service.client", True),
+        ("google.cloud.aiplatform_v1.services.match_service.client", False),
+    ],
+)
+def test_an_error_that_names_no_method_is_a_call_if_a_models_sdk_has_raised_it(module, is_model):
+    with pytest.raises(grpc.RpcError) as raised:
+        exec("raise error", {"__name__": module, "error": grpc.RpcError()})  # noqa: S102 - stands for the SDK
+
+    assert endings_after(lambda *_: None, raised.value) == [None, "failed"][: 1 + is_model]
 
 
 @pytest.mark.parametrize(
