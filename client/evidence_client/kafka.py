@@ -6,7 +6,6 @@ So the request path never waits, and a server may fork after it has created the 
 import atexit
 import gc
 import logging
-import math
 import os
 import re
 import sys
@@ -18,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka import Message as Record
@@ -86,6 +85,7 @@ BATCH: Final = 100  # events produced between two polls: 0.3 ms in which other t
 REFUSED_LOGIN_S: Final = 120.0  # how long events wait while logins are refused; a cluster may only throttle them
 LOGIN_GAP_S: Final = 60.0  # refusals that are further apart are unrelated; librdkafka tries every ten seconds
 STUCK_S: Final = 15.0  # how long later events may overtake the oldest; librdkafka reconnects to a broker within 10 s
+RESERVE: Final = 0.25  # by this share the queue may exceed its limits while a partition is stuck
 PURGE_S: Final = 0.5  # the timeout for the delivery reports of purged events, which usually take 10 ms
 
 REASONS: Final[Mapping[int, DropReason]] = {
@@ -104,14 +104,6 @@ class Purge:
 
     ends_sender: bool
     is_done: bool = False
-
-
-class Stall(NamedTuple):
-    """A time in which the oldest events are stuck, while later events get through."""
-
-    since: float
-    earlier_refusals: int
-    """How many events a full queue had refused before."""
 
 
 class KafkaPublisher(Publisher):
@@ -314,7 +306,7 @@ class SenderLoop:
         self._pid = os.getpid()
         self._round = 0  # counts the calls of `_run_once`
         self._in_flight: OrderedDict[int, int] = OrderedDict()  # by round: how many events have no delivery report yet
-        self._stall: Stall | None = None
+        self._stalled_at: float | None = None  # since when later events overtake the oldest
         self._purged: list[tuple[int, Message]] = []  # events that the producer has given back, with their times
         self._has_answers = False  # whether a broker has accepted or refused any event of this producer
         self._refused_logins: tuple[float, float] | None = None  # the first and the last time of a series
@@ -362,20 +354,22 @@ class SenderLoop:
         return True
 
     def _make_room(self) -> None:
-        """Drop the oldest events of a full queue if they are stuck, while later events get through.
+        """Keep the events of a stuck partition from blocking all topics, once later events have long overtaken them.
 
-        Otherwise the events of one partition without a leader would block all topics. It drops as many events as the
-        queue has refused during the stall, and at most a quarter, so a short overflow loses little.
+        The queue then accepts new events into a reserve. When half of that is used, it drops its oldest events down to
+        its limits. So it never loses more events than a full queue would have refused.
         """
-        stall = self._stall
-        if stall is None or not self._ledger.is_full or time.monotonic() - stall.since < STUCK_S:
+        stalled_at = self._stalled_at
+        is_stuck = stalled_at is not None and time.monotonic() - stalled_at >= STUCK_S
+        self._ledger.capacity = 1 + RESERVE * is_stuck
+        if not is_stuck or self._ledger.fill < 1 + RESERVE / 2:
             return
 
-        unsent = self._take_back()
-        self._stall = stall._replace(since=time.monotonic())
-        count = min(self._ledger.refusals - stall.earlier_refusals, math.ceil(len(unsent) / 4))
-        self._drop(unsent[:count], "queue_full", "a partition has stopped accepting events; check its leader")
-        self._queue.extendleft(reversed(unsent[count:]))
+        unsent = deque(self._take_back())
+        self._stalled_at = stalled_at  # the reports of the purge have cleared it
+        while unsent and self._ledger.fill > 1:
+            self._drop([unsent.popleft()], "queue_full", "a partition has stopped accepting events; check its leader")
+        self._queue.extendleft(reversed(unsent))
 
     def _sleep(self, seconds: float) -> None:
         """Sleep; forever in a forked child, which inherits the greenlets of its parent."""
@@ -429,13 +423,14 @@ class SenderLoop:
         self._in_flight[self._round] = self._in_flight.get(self._round, 0) + 1
 
     def _on_delivery(self, its_round: int, error: KafkaError | None, record: Record) -> None:
-        if its_round == next(iter(self._in_flight)):
-            self._stall = None
-        elif error is None:
-            self._stall = self._stall or Stall(time.monotonic(), self._ledger.refusals)
+        is_oldest = its_round == next(iter(self._in_flight))
+        if not is_oldest and error is None:
+            self._stalled_at = self._stalled_at or time.monotonic()
         self._in_flight[its_round] -= 1
         if not self._in_flight[its_round]:
             del self._in_flight[its_round]
+            if is_oldest:
+                self._stalled_at = None
 
         key, value = record.key() or b"", record.value() or b""
         size = len(key) + len(value)
@@ -454,7 +449,7 @@ class SenderLoop:
 
     def _on_error(self, error: KafkaError) -> None:
         if error.code() == BROKERS_DOWN:
-            self._stall = None
+            self._stalled_at = None
         if error.code() == LOGIN_REFUSED:
             now = time.monotonic()
             first, last = self._refused_logins or (now, now)

@@ -82,16 +82,19 @@ class DeliveryLedger:
         self._skipped: Counter[SkipReason] = Counter()
         self._unreported: dict[DropReason | SkipReason, tuple[int, str]] = {}
         self._reported_at = -REPORT_S
-        self.refusals = 0  # the events that did not fit into the queue
-        self.is_full = False  # whether an event did not fit, and none has left the queue since
+        self.capacity = 1.0  # the factor on the limits; above 1 while the queue may use a reserve
+
+    @property
+    def fill(self) -> float:
+        """How full the queue is: 1 at the nearer of its limits."""
+        max_messages, max_bytes = self._limits
+        return max(self._queued / max_messages, self._queued_bytes / max_bytes)
 
     def admit(self, size: int) -> bool:
         """Record an event of this size as queued, unless the queue is full; return whether it was queued."""
         max_messages, max_bytes = self._limits
         with self._lock:
-            if self._queued >= max_messages or self._queued_bytes + size > max_bytes:
-                self.refusals += 1
-                self.is_full = True
+            if self._queued >= max_messages * self.capacity or self._queued_bytes + size > max_bytes * self.capacity:
                 return False
             self._recorded += 1
             self._queued += 1
@@ -104,7 +107,6 @@ class DeliveryLedger:
             self._queued -= 1
             self._queued_bytes -= size
             self._acknowledged += 1
-            self.is_full = False
 
     def fail(self, size: int, reason: DropReason, why: str) -> None:
         """Count a queued event of that size as dropped."""
@@ -112,7 +114,6 @@ class DeliveryLedger:
             self._queued -= 1
             self._queued_bytes -= size
             self._dropped[reason] += 1
-            self.is_full = False
             self._note(reason, why)
 
     def drop(self, reason: DropReason, why: str) -> bool:

@@ -210,23 +210,26 @@ def test_a_partition_without_a_leader_does_not_block_the_others(monkeypatch: pyt
         for number in range(1, 41):
             assert publisher.publish(Message("exposure", b"stuck", b"{}"))
             send_healthy_event()
-            assert bool(publisher.counts().dropped) == (number >= 20)  # nothing is lost until the queue is full
+            assert number > 20 or not publisher.counts().dropped  # nothing is lost until the queue is full
         assert set(publisher.counts().dropped) == {"queue_full"}
         assert publisher.close(0) > 10
 
 
 @pytest.mark.slow
-def test_a_short_overflow_drops_only_as_many_stuck_events_as_it_has_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("overflow", "lost"), [(1, 0), (25, 25)])
+def test_a_short_overflow_loses_no_more_events_than_do_not_fit(monkeypatch, overflow: int, lost: int) -> None:
     monkeypatch.setattr("evidence_client.kafka.STUCK_S", 0)
     with mock_brokers(["exposures", "outcomes"], [], 0, without_leader=["exposures"]) as bootstrap:
         publisher = KafkaPublisher({"bootstrap.servers": bootstrap}, max_messages=200)
         stuck = Message("exposure", b"stuck", b"{}")
-        assert all(publisher.publish(stuck) for _ in range(199))
-        assert publisher.publish(message(0))
-        until(lambda: publisher.counts().acknowledged)
-        assert [publisher.publish(stuck), publisher.publish(stuck)] == [True, False]
-        until(lambda: publisher.counts().queued < 200)
-        assert publisher.close(0) == 199
+        assert all(publisher.publish(stuck) for _ in range(198))
+        for number in range(2):  # after the second, the sender has noted that the first got through
+            assert publisher.publish(message(number))
+            until(lambda: publisher.counts().queued == 198)
+
+        assert all(publisher.publish(stuck) for _ in range(2 + overflow))
+        until(lambda: publisher.counts().dropped.get("queue_full", 0) == lost)
+        assert publisher.close(0) == 200 + overflow - lost
 
 
 @pytest.mark.slow
