@@ -22,27 +22,19 @@ class DelaysFork(Protocol):
         """Wait until the object's startup has finished, if it has begun. Called in the parent."""
 
 
-_reset_after_fork: "WeakSet[ResetsAfterFork]" = WeakSet()
-_awaited_before_fork: "WeakSet[DelaysFork]" = WeakSet()
-
-
-def renew_in_children(forked: ResetsAfterFork) -> None:
-    """Reset the object in every child that this process forks."""
-    _reset_after_fork.add(forked)
-
-
-def await_before_forks(starting: DelaysFork) -> None:
-    """Make every fork of this process wait until the object has finished starting up."""
-    _awaited_before_fork.add(starting)
+reset_after_fork: "WeakSet[ResetsAfterFork]" = WeakSet()
+"""Each object in it is reset in every child that this process forks."""
+awaited_before_fork: "WeakSet[DelaysFork]" = WeakSet()
+"""Every fork of this process waits until each object in it has finished starting up."""
 
 
 def _before_fork() -> None:
-    for starting in list(_awaited_before_fork):
+    for starting in list(awaited_before_fork):
         starting.before_fork()
 
 
 def _after_fork() -> None:
-    for forked in list(_reset_after_fork):
+    for forked in list(reset_after_fork):
         forked.after_fork()
 
 

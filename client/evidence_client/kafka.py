@@ -23,7 +23,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka import Message as Record
 
 from evidence_client.events import Kind, Message
-from evidence_client.forks import await_before_forks, renew_in_children
+from evidence_client.forks import awaited_before_fork, reset_after_fork
 from evidence_client.hosts import call_blocking, notify_of_shutdown
 from evidence_client.publisher import Counts, DeliveryLedger, DropReason, Loss, Publisher, SkipReason
 
@@ -143,8 +143,8 @@ class KafkaPublisher(Publisher):
         self._exit_timeout = exit_timeout
         self._closed = False
         self._reset()
-        await_before_forks(self)
-        renew_in_children(self)
+        awaited_before_fork.add(self)
+        reset_after_fork.add(self)
         notify_of_shutdown(self)
         atexit.register(self.close, exit_timeout)
 

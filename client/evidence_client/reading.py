@@ -149,7 +149,7 @@ class ReplyReader:
         protocol, part = recognise(payload)
         if protocol is None and (framework := frameworks.recognise_result(payload)):
             self._read_result(payload, framework)
-        elif part in ("chunk", "first_chunk") or (protocol is None and frameworks.recognise_event(payload)):
+        elif part == "chunk" or (protocol is None and frameworks.recognise_event(payload)):
             self.protocol = protocol or self.protocol
             if self.ended_at is None:
                 self.read_chunk(payload)

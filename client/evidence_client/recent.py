@@ -6,7 +6,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
-from evidence_client.forks import renew_in_children
+from evidence_client.forks import reset_after_fork
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
@@ -25,7 +25,7 @@ class ExpiringCache(Generic[K, V]):
         self._clock = clock
         self._lock = threading.RLock()
         self._entries: OrderedDict[K, tuple[float, V]] = OrderedDict()
-        renew_in_children(self)
+        reset_after_fork.add(self)
 
     def get(self, key: K) -> V | None:
         """Return the value of the key; None if it is missing or has expired."""

@@ -9,7 +9,7 @@ from evidence_client.fields import Json, text
 
 Api = Literal["chat", "responses", "messages", "gemini", "converse"]
 Ending = Literal["finished", "refused", "filtered", "truncated", "failed"]
-PayloadKind = Literal["response", "first_chunk", "chunk"]
+PayloadKind = Literal["response", "chunk"]
 
 TOKEN_COUNTS: Final = ("input_tokens", "output_tokens", "cache_read_tokens", "cache_write_tokens")
 _REASONS: Final[dict[Ending, str]] = {

@@ -5,14 +5,14 @@ from typing import Final
 from evidence_client.fields import Json, as_json, count, get
 from evidence_client.responses import ModelReply, PayloadKind
 
-_EVENTS: Final = frozenset(("contentBlockStart", "contentBlockDelta", "contentBlockStop", "messageStop"))
+_EVENTS: Final = frozenset(
+    ("messageStart", "contentBlockStart", "contentBlockDelta", "contentBlockStop", "messageStop")
+)
 
 
 def classify(payload: object) -> PayloadKind | None:
     if not isinstance(payload, dict):
         return None
-    if "messageStart" in payload:
-        return "first_chunk"
     if not _EVENTS.isdisjoint(payload) or count(get(payload.get("metadata"), "usage"), "inputTokens") is not None:
         return "chunk"
     return "response" if "stopReason" in payload and isinstance(payload.get("output"), dict) else None

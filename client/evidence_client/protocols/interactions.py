@@ -26,8 +26,6 @@ _COUNTS_BY_MODALITY: Final = {
 
 def classify(payload: object) -> PayloadKind | None:
     event = text(get(payload, "event_type")) or ""
-    if event == "interaction.created":
-        return "first_chunk"
     if event.startswith(("interaction.", "step.")) or (
         event == "error" and has(get(payload, "error"), "message", "code")
     ):

@@ -14,7 +14,7 @@ _INPUTS: Final = ("input_tokens", "cache_read_input_tokens", "cache_creation_inp
 def classify(payload: object) -> PayloadKind | None:
     kind = text(get(payload, "type"))
     if kind == "message_start":
-        return "first_chunk" if _is_message(get(payload, "message")) else None
+        return "chunk" if _is_message(get(payload, "message")) else None
     if kind == "message" and _is_message(payload):
         return "response"
     return "chunk" if kind in _EVENTS else None

@@ -15,7 +15,7 @@ _LAST_EVENTS: Final = ("response.completed", "response.incomplete", "response.fa
 def classify(payload: object) -> PayloadKind | None:
     event = text(get(payload, "type")) or ""
     if event.startswith("response."):
-        return "first_chunk" if event == "response.created" else "chunk"
+        return "chunk"
     is_response = get(payload, "object") == "response" and has(payload, "output", "usage", "error")
     return "response" if is_response else None
 
