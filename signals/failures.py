@@ -3,13 +3,18 @@
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
 
 from contracts.errors import EvidenceError
 from contracts.text.one_line import shorten
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
+from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
+
+_State = TypeVar("_State")
 
 _LOG_EVERY: Final = 60
 """A lasting failure is logged once in this many attempts: every 20 minutes for a window rule."""
@@ -57,6 +62,17 @@ class Failures:
         self._failures[task] = _Failure(problem, attempts + 1, type(error))
         if attempts % _LOG_EVERY == 0:
             log.log(logging.ERROR if is_bug else logging.WARNING, "%s", problem, exc_info=error if is_bug else None)
+
+
+def read_state(storage: Storage, name: str, kind: type[_State], consequence: str) -> _State | None:
+    """Return what a JSON file has; None if it is missing or damaged. Damage is logged with its consequence."""
+    try:
+        return msgspec.json.decode(storage.read(name), type=kind)
+    except FileNotFoundError:
+        return None
+    except msgspec.DecodeError:
+        log.warning("%s is damaged, so %s", name, consequence)
+        return None
 
 
 def _is_from_exit(error: Exception) -> bool:

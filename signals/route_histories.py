@@ -1,18 +1,15 @@
 """Stores the hourly summaries of each flag's variations, so that no worker needs to read a week of events."""
 
-import logging
 from collections.abc import Iterable, Mapping
 
 import msgspec
 
+from signals.failures import read_state
 from signals.signal import Signal
 from signals.statistics.usual import RouteHistory
 from sinks.committing.step_store import log_id
 from sinks.folders import Folder
 from sinks.storage import Storage
-
-log = logging.getLogger(__name__)
-
 
 RouteHistories = Mapping[str, RouteHistory]
 """By variation."""
@@ -20,13 +17,8 @@ RouteHistories = Mapping[str, RouteHistory]
 
 def read_histories(storage: Storage, flag_key: str) -> RouteHistories:
     """Return the stored histories of a flag. A damaged file counts as none, and the next hour replaces it."""
-    try:
-        return msgspec.json.decode(storage.read(_file_name(flag_key)), type=dict[str, RouteHistory])
-    except FileNotFoundError:
-        return {}
-    except msgspec.DecodeError:
-        log.warning("%s is damaged, so what is usual for %s is learned again", _file_name(flag_key), flag_key)
-        return {}
+    consequence = f"what is usual for {flag_key} is learned again"
+    return read_state(storage, _file_name(flag_key), dict[str, RouteHistory], consequence) or {}
 
 
 def write_histories(storage: Storage, flag_key: str, histories: RouteHistories) -> None:

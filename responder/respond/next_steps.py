@@ -14,6 +14,7 @@ from readout.result import BaseReadout
 from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
 from responder.notifications.updates import StepChange, flag_link
+from signals.failures import read_state
 from sinks.committing.step_store import log_id
 from sinks.folders import Folder
 from sinks.storage import Storage
@@ -64,7 +65,8 @@ class NextStepAnnouncer:
             return
         name = f"{_DIRECTORY}/{log_id(readout.flag_key)}"
         stage = f"{readout.experiment_key} {readout.epoch} {readout.state}"
-        stored = self._load(f"{name}.json")
+        stored = read_state(self._storage, f"{name}.json", _AnnouncedSteps, "a next step may be announced again")
+        stored = stored or _AnnouncedSteps("", [])
         before = stored if stored.stage == stage else _AnnouncedSteps(stage, ["continue"], count=stored.count)
 
         kind = pause_kind(readout)
@@ -89,12 +91,6 @@ class NextStepAnnouncer:
         notification = Notification(title, lines, link, step in _URGENT, subject, flag_key=readout.flag_key)
         change = StepChange(readout.flag_key, step, f"{headline}. {reasons}", link)
         self.outbox.send(name, notification, now, partial(self._show, change))
-
-    def _load(self, name: str) -> _AnnouncedSteps:
-        try:
-            return msgspec.json.decode(self._storage.read(name), type=_AnnouncedSteps)
-        except (FileNotFoundError, msgspec.DecodeError):
-            return _AnnouncedSteps("", [])
 
 
 def _subjects_directory(readout: BaseReadout) -> str:

@@ -1,12 +1,11 @@
 """Keeps each flag's closures in the lake, so that no worker needs to read two weeks of events."""
 
-import logging
 from dataclasses import dataclass
 
 import msgspec
 
 from contracts.durations import Instant
-from signals.failures import Failures
+from signals.failures import Failures, read_state
 from signals.rules.detector import TimeRange
 from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.statistics.closures import Closures
@@ -14,8 +13,6 @@ from signals.unit_values.observations import EventArrays
 from sinks.committing.step_store import log_id
 from sinks.folders import Folder
 from sinks.storage import Storage
-
-log = logging.getLogger(__name__)
 
 
 @dataclass
@@ -47,7 +44,8 @@ class ClosureKeeper:
         has_missed_windows = record.through < time_range.since  # another worker may have had the rules meanwhile
         if has_missed_windows or record.stored is None:
             with self._failures.attempt(f"read the closures for {detector.full_name}"):
-                record.closures = record.stored = self._read(name)
+                stored = read_state(self._storage, name, Closures, "the flag's quiet hours are learned again")
+                record.closures = record.stored = stored or Closures()
 
         record.closures = detector.extend_closures(record.closures, events, time_range)
         record.through = time_range.until
@@ -56,12 +54,3 @@ class ClosureKeeper:
                 self._storage.replace(name, msgspec.json.encode(record.closures))
                 record.stored = record.closures
         return record.closures
-
-    def _read(self, name: str) -> Closures:
-        try:
-            return msgspec.json.decode(self._storage.read(name), type=Closures)
-        except FileNotFoundError:
-            return Closures()
-        except msgspec.DecodeError:
-            log.warning("%s is damaged, so the flag's quiet hours are learned again", name)
-            return Closures()

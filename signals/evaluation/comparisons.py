@@ -7,9 +7,7 @@ summarised in eight numbers per rule and candidate, which are stored in the lake
 in memory.
 """
 
-import hashlib
 import json
-import logging
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -22,7 +20,7 @@ from contracts.flag_files.changes import is_shared_change
 from contracts.flags import Contract
 from signals.evaluation.recent import RecentEvents
 from signals.evaluation.unit_lookups import UnitLookups
-from signals.failures import Failures
+from signals.failures import Failures, read_state
 from signals.rule_progress import RuleProgress, kind_of_rule
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.comparison import WorseByDetector
@@ -36,14 +34,12 @@ from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
+from sinks.committing.step_store import log_id
 from sinks.folders import Folder
 from sinks.storage import Storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.corrections import RANK_OF_TIMES
-
-log = logging.getLogger(__name__)
-
 
 _MAX_GAP: Final = 10 * MINUTE
 """If two evaluations are further apart in event time, another worker may have evaluated the rules in between."""
@@ -240,13 +236,9 @@ class ComparisonEvaluator:
 
     def _load(self, scope: SignalScope) -> None:
         """Read a scope's file. Its state replaces any that began without it."""
-        record = None
-        try:
-            record = self._records[scope] = msgspec.json.decode(self._storage.read(_state_path(scope)), type=_Record)
-        except FileNotFoundError:
-            pass
-        except msgspec.DecodeError:
-            log.warning("%s is damaged; the rule %s of %s starts over", _state_path(scope), scope.rule, scope.flag_key)
+        consequence = f"the rule {scope.rule} of {scope.flag_key} starts over"
+        if record := read_state(self._storage, _state_path(scope), _Record, consequence):
+            self._records[scope] = record
         self._saved[scope] = record
 
     def _save(self, scope: SignalScope, record: _Record) -> None:
@@ -264,7 +256,7 @@ def _comparisons_of(contracts: Sequence[Contract]) -> list[ControlComparisonDete
 
 
 def _state_path(scope: SignalScope) -> str:
-    return f"{Folder.COMPARISONS}/{hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]}.json"
+    return f"{Folder.COMPARISONS}/{log_id(json.dumps(scope))}.json"
 
 
 def _latest_due_look(detector: ControlComparisonDetector[Any], until: Instant) -> Instant:
