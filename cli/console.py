@@ -56,6 +56,16 @@ def print_result(text: str) -> None:
     print(text)  # noqa: T201 - the result
 
 
+def print_safely(line: str) -> None:
+    """Print a line that has untrusted text."""
+    print_result(safe_text(line))
+
+
+def warn(line: str) -> None:
+    """Print a problem or a note on stderr. It may have untrusted text: DuckDB's errors quote values of records."""
+    typer.echo(f"evidence: {safe_text(line)}", err=True)
+
+
 def output_width() -> int:
     """Return the columns for a report that wraps its text: those of the terminal, or 120 for a file or a pipe."""
     return get_terminal_size().columns if sys.stdout.isatty() else 120
@@ -173,5 +183,5 @@ def check_arguments() -> None:
 
 
 def _fail(error: EvidenceError | str, code: ExitCode) -> None:
-    print(f"evidence: {safe_text(str(error))}", file=sys.stderr)  # noqa: T201 - DuckDB's errors quote values of records
+    warn(str(error))
     sys.exit(code)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import typer
 
-from cli.console import ExitCode, JsonOption, parse_duration_option, print_result, stop_on_signals
+from cli.console import ExitCode, JsonOption, parse_duration_option, print_result, stop_on_signals, warn
 from cli.progress import delayed_progress
 from contracts.durations import Duration
 from contracts.errors import SettingsError
@@ -67,7 +67,7 @@ def tables(
         exported = table_export.run(progress)
     print_result(msgspec.json.encode(exported).decode() if as_json else _describe_tables(exported))
     for problem in exported.problems:
-        _warn(problem)
+        warn(problem)
     if exported.problems:
         raise typer.Exit(ExitCode.PARTLY)
 
@@ -94,10 +94,6 @@ def _describe_tables(exported: "ExportedTables") -> str:
     if exported.complete_through:
         lines.append(f"Complete through {exported.complete_through:%-d %b, %H:%M} UTC.")
     return "\n".join(lines)
-
-
-def _warn(text: str) -> None:
-    typer.echo(f"evidence: {safe_text(text)}", err=True)
 
 
 @export.command("delta")

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 import msgspec
 import typer
 
-from cli.console import ExitCode, JsonOption, print_result, progress_bar, write_output_file
+from cli.console import ExitCode, JsonOption, print_result, print_safely, progress_bar, write_output_file
 from cli.readout import readout
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
@@ -176,13 +176,11 @@ def _report(result: ImportResult, *, local: bool) -> None:
         summary += f" Rows skipped: {len(result.bad_rows):,}."
     if result.bad_cells:
         summary += f" Values left out: {len(result.bad_cells):,}."
-    print_result(safe_text(summary))
+    print_safely(summary)
 
     for flag in result.flags:
         if local:
             print_result("")
             readout(flag)
         else:
-            print_result(
-                safe_text(f"Once a worker with the flag file has read them, run: evidence readout {shlex.quote(flag)}")
-            )
+            print_safely(f"Once a worker with the flag file has read them, run: evidence readout {shlex.quote(flag)}")

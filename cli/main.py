@@ -4,6 +4,7 @@ Each command is a function or a `typer.Typer` in its own module, which is import
 `evidence --help` takes 0.3 s, and would take 1.4 s if it imported all modules.
 """
 
+import gc
 import sys
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -12,7 +13,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from cli.console import check_arguments, exit_on_error, print_result, use_utf8
 from cli.placeholders import set_placeholders
-from cli.startup import collect_rarely, import_command, keep_heap_small
+from cli.startup import import_command, keep_heap_small
 from operations.libraries import trim_libraries
 
 
@@ -68,7 +69,7 @@ COMMANDS: Final = {name: entry for group in COMMAND_GROUPS.values() for name, en
 def command() -> None:
     """Run the command line in a process of its own."""
     trim_libraries()
-    collect_rarely()
+    gc.set_threshold(50_000)  # not 700, since most objects belong to lazily imported modules
     if sys.argv[1:2] == ["worker"] or sys.argv[1:3] == ["export", "tables"]:
         keep_heap_small()
     main()

@@ -20,11 +20,6 @@ def keep_heap_small() -> None:
     os.environ.setdefault("NUMPY_MADVISE_HUGEPAGE", "0")
 
 
-def collect_rarely() -> None:
-    """Collect garbage after 50,000 new objects, not 700. Most objects belong to lazily imported modules."""
-    gc.set_threshold(50_000)
-
-
 @cache
 def import_command(module: str) -> ModuleType:
     """Import a command's module, and exempt all objects that exist by then from garbage collection."""

@@ -7,11 +7,10 @@ from typing import Annotated
 
 import typer
 
-from cli.console import ExitCode, JsonOption, confirm, print_result, progress_bar
+from cli.console import ExitCode, JsonOption, confirm, print_result, print_safely, progress_bar, warn
 from contracts.errors import KafkaError, SettingsError
 from contracts.flags import ContractBook
 from contracts.text.formatting import count_of
-from contracts.text.one_line import safe_text
 from contracts.times import format_time
 from operations.topics.adoption import AdoptionPlan
 from operations.topics.checks import find_problems
@@ -39,7 +38,7 @@ def create(
     try:
         results.append(cluster.create_forgotten_topic(settings, replication))
     except KafkaError as error:  # workers can start without it
-        typer.echo(f"evidence: {safe_text(str(error))}", err=True)
+        warn(str(error))
     if as_json:
         print_result(json.dumps([asdict(topic) for topic in results]))
         return
@@ -59,7 +58,7 @@ def check(as_json: JsonOption = False) -> None:
         print_result(json.dumps([{name: getattr(problem, name) for name in fields} for problem in problems]))
     else:
         for problem in problems:
-            print_result(safe_text(f"{problem.severity}: {problem.topic}: {problem.message}; {problem.remedy}"))
+            print_safely(f"{problem.severity}: {problem.topic}: {problem.message}; {problem.remedy}")
         if not problems:
             print_result("the topics are fine")
     if any(problem.severity == "error" for problem in problems):

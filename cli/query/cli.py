@@ -3,7 +3,7 @@
 import re
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from itertools import chain, islice
 from shutil import get_terminal_size
 from typing import Annotated, Final
@@ -11,13 +11,12 @@ from typing import Annotated, Final
 import duckdb
 import typer
 
-from cli.console import JsonOption, print_result
+from cli.console import JsonOption, print_result, warn
 from cli.progress import delayed_progress
 from cli.query.formats import OutputFormat, format_result
 from contracts.durations import Instant
 from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
-from contracts.text.one_line import safe_text
 from contracts.times import format_time, parse_time_or_age, to_datetime
 from operations.live_facts import create_live_facts
 from runtime.allocator import retain_freed_memory
@@ -88,9 +87,16 @@ def run_query(  # noqa: PLR0913 - options
         try:
             connection = connect(settings.lake, records_since=since, add_views=create_live_facts, progress=progress)
             progress("Running the query", None)
-            for piece in _run_once(connection, settings, sql, form, width, since):
-                printed = True
-                yield piece
+            with closing(connection), _translated_errors(connection, settings.lake):
+                lock_settings(connection)
+                check_read_only(connection, sql, settings.lake)
+                for piece in format_result(_bind(connection, settings.lake, sql, since), form, width):
+                    printed = True
+                    yield piece
+                if not printed and form == "text":
+                    yield "0 rows" if since else _explain_no_rows(connection, settings)
+                for problem in table_errors(connection):
+                    warn(f"{problem}; metrics that read it are NULL")
         except FilesReplaced as error:
             if printed:
                 raise
@@ -99,34 +105,18 @@ def run_query(  # noqa: PLR0913 - options
             return
 
 
-def _run_once(  # noqa: PLR0913, PLR0917 - the options of `run_query`
-    connection: duckdb.DuckDBPyConnection,
-    settings: Settings,
-    sql: str,
-    form: OutputFormat,
-    width: int | None,
-    since: Instant,
-) -> Iterator[str]:
-    with closing(connection):
-        try:
-            lock_settings(connection)
-            check_read_only(connection, sql, settings.lake)
-            pieces = format_result(_bind(connection, settings.lake, sql, since), form, width)
-            first = next(pieces, None)
-            if first is not None:
-                yield first
-                yield from pieces
-            elif form == "text":
-                yield "0 rows" if since else _explain_no_rows(connection, settings)
-            for problem in table_errors(connection):
-                typer.echo(f"evidence: {safe_text(problem)}; metrics that read it are NULL", err=True)
-        except duckdb.CatalogException as error:
-            from export.views import TABLE_NAMES  # noqa: PLC0415 - loads the readout
+@contextmanager
+def _translated_errors(connection: duckdb.DuckDBPyConnection, lake: str) -> Iterator[None]:
+    """Raise DuckDB's errors as our own. The error for an unknown name lists the views and tables."""
+    try:
+        yield
+    except duckdb.CatalogException as error:
+        from export.views import TABLE_NAMES  # noqa: PLC0415 - loads the readout
 
-            names = ", ".join(sorted(TABLE_NAMES.union(name for (name,) in connection.sql("SHOW TABLES").fetchall())))
-            raise EvidenceError(f"{translate_query_error(settings.lake, error)}; there are: {names}") from None
-        except duckdb.Error as error:
-            raise translate_query_error(settings.lake, error) from None
+        names = ", ".join(sorted(TABLE_NAMES.union(name for (name,) in connection.sql("SHOW TABLES").fetchall())))
+        raise EvidenceError(f"{translate_query_error(lake, error)}; there are: {names}") from None
+    except duckdb.Error as error:
+        raise translate_query_error(lake, error) from None
 
 
 def _bind(connection: duckdb.DuckDBPyConnection, lake: str, sql: str, since: Instant) -> duckdb.DuckDBPyRelation:
@@ -149,7 +139,7 @@ def _bind(connection: duckdb.DuckDBPyConnection, lake: str, sql: str, since: Ins
             origins = create_table_views(connection, lake, exported, Clock().now())
         else:
             for origin in origins:
-                typer.echo(f"evidence: {safe_text(origin)}", err=True)
+                warn(origin)
             return result
 
 

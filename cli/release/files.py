@@ -6,14 +6,13 @@ from typing import Annotated, Literal
 
 import typer
 
-from cli.console import print_result
+from cli.console import print_result, print_safely
 from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk
 from contracts.durations import DAY, format_duration
 from contracts.errors import SettingsError
 from contracts.releases.plan import ReleaseGoal, StepKind
 from contracts.releases.planned_flags import DEFAULT_FINISH_AFTER, PlannedFlag, describe_route
-from contracts.text.one_line import safe_text
 from operations.new_flag_file import save_flag_file
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import routes_to_keep
@@ -73,7 +72,7 @@ def next_release(  # noqa: PLR0913 - the options of the command
     kept = routes_to_keep(before, audiences)
     removable = describe_removable(PlannedFlag(after.file, planned.records), kept, session.now())
     for line in [*_describe_next_release(after), *kept.values(), *removable]:
-        print_result(safe_text(line))
+        print_safely(line)
 
 
 def freeze(
@@ -93,9 +92,7 @@ def freeze(
     if local is None or local.version != planned.file.version:
         raise SettingsError(f"EVIDENCE_FLAGS lacks the file of {flag} that workers use; update it, or add --print")
     save_flag_file(replace(planned.contract(), file=local.file), overwrite=True)
-    print_result(
-        safe_text(f"Wrote {local.file} with states. From now on, edit that file and the flag service by hand.")
-    )
+    print_safely(f"Wrote {local.file} with states. From now on, edit that file and the flag service by hand.")
 
 
 def _describe_next_release(flag: PlannedFlag) -> list[str]:

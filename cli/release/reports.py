@@ -10,7 +10,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import JsonOption, parse_duration_option, print_result, print_table
+from cli.console import JsonOption, parse_duration_option, print_result, print_safely, print_table
 from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk, read_release
 from contracts.errors import SettingsError, UnknownExperiment
@@ -79,12 +79,12 @@ def history(
         return
 
     if not releases:
-        print_result(safe_text(f"{flag} has taken no step yet."))
+        print_safely(f"{flag} has taken no step yet.")
     if len(releases) > _RELEASES_IN_FULL:
         _print_overview(evidence_words.overview(releases, readouts))
         print_result("\nThe last three releases follow. For another release, add --experiment KEY.\n")
     for release, readout in with_readouts[-_RELEASES_IN_FULL:]:
-        print_result(safe_text(f"{release.experiment_key}  {words.describe_release(release)}"))
+        print_safely(f"{release.experiment_key}  {words.describe_release(release)}")
         print_table(_steps_table(release.steps))
         _print_figures(readout)
         print_result("")

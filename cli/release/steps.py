@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 import typer
 
-from cli.console import ExitCode, confirm, print_result
+from cli.console import ExitCode, confirm, print_result, print_safely
 from cli.release import session
 from cli.release.session import FlagArgument, Freshness, open_desk, read_release
 from contracts.errors import SettingsError
@@ -59,7 +59,7 @@ def advance(
     planned, readout, progress = read_release(desk)
     if planned.history.pending and (shown := verify_by_traffic(planned.history, progress, session.now())):
         desk.record(planned, shown, readout)
-        print_result(safe_text(f"{words.describe_record(shown)} For the next step, run the command again."))
+        print_safely(f"{words.describe_record(shown)} For the next step, run the command again.")
         return
 
     reason = _reason(why)
@@ -70,16 +70,16 @@ def advance(
         print_result("No responder sets this split and checks it first, so all records are read now.")
         planned, readout, progress = read_release(desk, "new")
         step = step_to_advance(progress, to, reason)
-    print_result(safe_text(f"{flag}: {words.describe_action(progress, step)}"))
+    print_safely(f"{flag}: {words.describe_action(progress, step)}")
     if step.status != "ready":
-        print_result(safe_text(f"This overrides the readout, which says: {step.waits_for}"))
+        print_safely(f"This overrides the readout, which says: {step.waits_for}")
     elif step.because:
-        print_result(safe_text(step.because))
+        print_safely(step.because)
     _confirm(yes=yes)
     approval = approve(planned, step, session.now(), by=_user(), why=reason, readout=readout.next_step)
     if step.kind == "finish" and not progress.has_responder:  # the split stays, so there is nothing to wait for
         _record_finish(desk, planned, approval.settled("applied", session.now(), ""), readout)
-        print_result(safe_text(f"Also make {planned.candidate} the default in your flag service."))
+        print_safely(f"Also make {planned.candidate} the default in your flag service.")
         return
     desk.record(planned, approval, readout)
     _say_what_follows(desk, approval)
@@ -107,11 +107,9 @@ def exclude(
     else:
         planned, readout, split = _proposed_exclusion(desk, named)
 
-    print_result(
-        safe_text(f"{flag}: {words.ACTIONS['exclude']}, which leaves {words.describe_split(split, planned.candidate)}.")
-    )
+    print_safely(f"{flag}: {words.ACTIONS['exclude']}, which leaves {words.describe_split(split, planned.candidate)}.")
     if readout and (evidence := describe_excluded(planned, readout, split)):
-        print_result(safe_text(words.describe_loss(evidence)))
+        print_safely(words.describe_loss(evidence))
     _confirm(yes=yes)
     next_step = readout.next_step if readout else None
     approval = new_step(planned, "exclude", split, session.now(), by=_user(), why=reason, readout=next_step)
@@ -130,13 +128,13 @@ def stop(
     step = desk.stop(session.now(), _user(), _reason(why))
     if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
         instruction = words.instruction(step, is_control_retired=desk.read_to_stop().history.is_control_retired)
-        print_result(safe_text(f"Approved step {step.position}. The flag is unchanged. {instruction}"))
+        print_safely(f"Approved step {step.position}. The flag is unchanged. {instruction}")
         return
 
     is_running = any(responder.mode == "rolls_back" for responder in desk.responders(session.now()))
     step = desk.await_attempt(step, STOP_TIMEOUT_S if is_running else 0)
     if step.is_taken:
-        print_result(safe_text(f"Approved step {step.position}. {step.detail} The responder verifies that by traffic."))
+        print_safely(f"Approved step {step.position}. {step.detail} The responder verifies that by traffic.")
         return
     cause = (
         f"{step.detail} The responder keeps trying."
@@ -144,7 +142,7 @@ def stop(
         else "No responder has answered; check that it runs."
     )
     by_hand = words.by_hand(step, desk.read_to_stop())
-    print_result(safe_text(f"Approved step {step.position}, but it has not taken effect. {cause} {by_hand}"))
+    print_safely(f"Approved step {step.position}, but it has not taken effect. {cause} {by_hand}")
     raise typer.Exit(ExitCode.PARTLY)
 
 
@@ -169,20 +167,18 @@ def adopt(
     has_same_users = str(split) == str(planned.history.split)
     if has_same_users and (progress.is_stop_missing or not planned.is_baseline(planned.control)):
         step = confirmation(planned, session.now(), by=_user(), why=reason)
-        print_result(safe_text(f"{flag}: Approve {describe_route(planned.file, planned.control)} as the control."))
+        print_safely(f"{flag}: Approve {describe_route(planned.file, planned.control)} as the control.")
     else:
         step = adoption(planned, split, session.now(), by=_user(), why=reason)
         step = resume_if_proposed(step, progress)
-    print_result(
-        safe_text(f"{flag}: Adopt {words.describe_split(step.split, step.candidate)}, as the step {step.kind}.")
-    )
+    print_safely(f"{flag}: Adopt {words.describe_split(step.split, step.candidate)}, as the step {step.kind}.")
     if step.resumes:
-        print_result(safe_text(step.because))
+        print_safely(step.because)
     elif step.kind in {"canary", "ab"}:
         print_result("That stage begins now, so earlier units do not count.")
     is_new_attempt = len(PlannedFlag(planned.file, (*planned.records, step)).history.attempt) == 1
     if is_new_attempt and (evidence := describe_evidence(planned, readout)):
-        print_result(safe_text(words.describe_loss(evidence)))
+        print_safely(words.describe_loss(evidence))
     _confirm(yes=yes)
     desk.record(planned, step, readout)
     print_result(f"Recorded step {step.position}. The responder will check the split in live traffic.")
@@ -200,7 +196,7 @@ def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False)
         raise StepNotPossible("the rollback is not verified yet, or a restart is pending; see: evidence release status")
 
     _, readout, _ = read_release(desk)
-    print_result(safe_text(f"{flag}: Finish the release, and keep {planned.control}."))
+    print_safely(f"{flag}: Finish the release, and keep {planned.control}.")
     _confirm(yes=yes)
     step = new_step(planned, "finish", history.split, session.now(), by=_user(), why=_reason(why))
     _record_finish(desk, planned, step.settled("verified", session.now(), ""), readout)
@@ -233,7 +229,7 @@ def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step, readout:
     desk.record(planned, step, readout)
     finished = PlannedFlag(planned.file, (*planned.records, step))
     cleanup = describe_cleanup(finished, readout.release.audiences if readout.release else None)
-    print_result(safe_text(f"Recorded step {step.position}. {cleanup}"))
+    print_safely(f"Recorded step {step.position}. {cleanup}")
 
 
 def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
@@ -244,7 +240,7 @@ def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
         following = "The responder will change the flag, and check the split in live traffic."
     else:
         following = words.instruction(step)
-    print_result(safe_text(f"Approved step {step.position}. {following}"))
+    print_safely(f"Approved step {step.position}. {following}")
 
 
 def _split_to_adopt(flag: PlannedFlag, served: Split | None, share: str | None) -> Split:
