@@ -1,6 +1,6 @@
 """Reads the exceptions of model calls. Their messages may quote a prompt, and are never read.
 
-Uses the private `_state.method` of gRPC's errors, since nothing else names the call that has failed.
+Uses the private state of gRPC's calls, since its errors do not name the method that has failed.
 """
 
 import re
@@ -84,9 +84,17 @@ def _has_model_url(error: BaseException) -> bool:
     with suppress(RuntimeError):  # httpx raises it for an error without a request
         request = getattr(error, "request", None) or getattr(error, "request_info", None) or error
         botocore_url = isinstance(fields := getattr(error, "kwargs", None), dict) and fields.get("endpoint_url")
-        grpc_method = getattr(getattr(error, "_state", None), "method", None)
-        return bool(_MODEL_URL.search(str(botocore_url or grpc_method or getattr(request, "url", ""))))
+        return bool(_MODEL_URL.search(str(botocore_url or _grpc_method(error) or getattr(request, "url", ""))))
     return False
+
+
+def _grpc_method(error: BaseException) -> object:
+    """Return the method of a failed gRPC call. A stream's error has its state; otherwise only the last frame has it."""
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    if not frames or frames[-1].f_globals.get("__name__") != "grpc._channel":
+        return None
+    state = frames[-1].f_locals.get("state") or getattr(error, "_state", None)
+    return getattr(state, "method", None)
 
 
 def _has_cut_call(error: BaseException) -> bool:

@@ -272,13 +272,14 @@ def test_an_error_of_the_service_is_a_call_if_a_models_error_has_led_to_it(sourc
         ("/google.firestore.v1.Firestore/Commit", False),
     ],
 )
-def test_a_failed_grpc_call_after_an_answer_is_listed_if_it_is_a_models(method, is_model):
+@pytest.mark.parametrize("kind", ["unary_unary", "unary_stream"])
+def test_a_failed_grpc_call_after_an_answer_is_listed_if_it_is_a_models(kind, method, is_model):
     server = grpc.server(ThreadPoolExecutor(1))
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
     channel = grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)])
     with channel, pytest.raises(grpc.RpcError) as unimplemented:
-        channel.unary_unary(method)(b"")
+        next(getattr(channel, kind)(method)(b""))
     server.stop(None).wait()
 
     assert endings_after(lambda *_: None, unimplemented.value) == [None, "failed"][: 1 + is_model]
