@@ -26,7 +26,7 @@ class CountedOutcomes(NamedTuple):
     time: Integers
     """A correction has its original's time."""
     rank: Integers
-    """The position by that time."""
+    """The position by that time, and then by checksum."""
 
 
 def has_version(events: pa.Table) -> Booleans:
@@ -55,7 +55,8 @@ def find_counted_outcomes(
     kept = kept[~fates.is_mismatched[outcomes[kept]]]
 
     time = corrected.time[kept]
-    return CountedOutcomes(outcomes[kept], time, rank=np.lexsort([events.rank[outcomes[kept]], time]).argsort())
+    order = np.lexsort([events.rank[outcomes[kept]], copies.checksum[kept], time])
+    return CountedOutcomes(outcomes[kept], time, rank=order.argsort())
 
 
 def _read_versions(outcomes: pa.Table, window: Integers) -> tuple[Integers, Integers]:

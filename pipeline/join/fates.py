@@ -23,11 +23,12 @@ from sinks.formats.arrays import (
     DictionaryColumn,
     Integers,
     equals_neighbour,
+    is_run_start,
     to_microseconds,
 )
 from sinks.formats.segments import SegmentReader
 from unit_metrics.kernel.arrays import hash_rows
-from unit_metrics.kernel.duplicates import COPY_COLUMNS, Copies, hash_copies
+from unit_metrics.kernel.duplicates import COPY_COLUMNS, Copies, find_repeated, hash_copies
 
 FATES: Final = ("undecided", "decided_before", "joined", *UNJOINED_REASONS)
 UNDECIDED, _DECIDED_BEFORE, JOINED, LATE, DUPLICATE, _OUTSIDE_WINDOW, NO_EXPOSURE = range(len(FATES))
@@ -109,7 +110,8 @@ def decide_fates(inputs: CloseInput, events: JoinEvents, closed: JoinWindows) ->
     # also lie in a window.
     fate = np.full(len(window), UNDECIDED, np.int8)
     fate[joined] = JOINED
-    fate[joined[events.copies_in(window, joined).find_duplicates()]] = DUPLICATE
+    repeated = joined[find_repeated(hash_rows(window[joined], events.copies.event[joined]))]
+    fate[repeated[events.copies_in(window, repeated).find_duplicates()]] = DUPLICATE
     fate[expired] = np.where(follows_window, _OUTSIDE_WINDOW, NO_EXPOSURE)
     fate[is_past] = np.where(is_new[is_past], LATE, _DECIDED_BEFORE)
     closing = np.flatnonzero(closes)
@@ -250,7 +252,10 @@ def _rank_by_time(events: Copies) -> Integers:
     """Return `JoinEvents.rank`. Simultaneous events are in the order of copies, so no duplicate opens a window."""
     order = np.argsort(events.time, kind="stable")
     is_tied = equals_neighbour(events.time[order])
-    order[is_tied] = events._replace(event=events.time).sort(order[is_tied])
+    tied = order[is_tied]
+    # One key for time and checksum is nearly sorted already, so this takes a fraction of the time of `Copies.sort`.
+    time_and_checksum = (np.cumsum(is_run_start(events.time[tied])) << 32) + events.checksum[tied]
+    order[is_tied] = tied[np.lexsort([events.position[tied], time_and_checksum])]
 
     rank = np.empty_like(order)
     rank[order] = np.arange(len(order))

@@ -23,7 +23,6 @@ from pipeline.join.steps import FactSteps
 from sinks.formats.arrays import (
     DictionaryColumn,
     Integers,
-    equals_neighbour,
     list_offsets,
     map_entries,
     meet_conditions,
@@ -86,7 +85,7 @@ class FactMetrics:
         self._cells = _Cells(contract)
         self._readings = [_Readings(np.empty(0, np.int64), np.empty(0))]
         self._outcomes = [np.empty(0, np.int64)]  # the number of the outcome behind each reading
-        self._sort_keys = [np.empty((3, 0), np.int64)]  # rank, checksum and time of each outcome
+        self._ranks = [np.empty(0, np.int64)]  # of each outcome
         self._steps = FactSteps(contract) if any(metric.step_rule for metric in self._cells.metrics) else None
 
     def add_exposures(self, exposures: pa.Table, window: Integers) -> None:
@@ -95,7 +94,7 @@ class FactMetrics:
             self._steps.add_exposures(exposures, window)
 
     def add(self, outcomes: pa.Table, window: Integers, rank: Integers) -> None:
-        """Add outcomes, given the window of each and its rank among all events by event time."""
+        """Add outcomes, given the window of each and its rank in the order of time and checksum."""
         if self._steps:
             self._steps.add_outcomes(outcomes, window)
 
@@ -108,11 +107,10 @@ class FactMetrics:
         # The contract, event name and field name determine which metrics read a value.
         source = event.take(fields.outcome).zip_with(fields.name)
         readers_by_source = [self._cells.readers(derived, *combination) for combination in source.values]
-        time = to_microseconds(outcomes["event_time"])
-        since_start = (time - self._start[window])[fields.outcome]
+        since_start = (to_microseconds(outcomes["event_time"]) - self._start[window])[fields.outcome]
 
-        first_number = sum(keys.shape[1] for keys in self._sort_keys)
-        self._sort_keys.append(np.stack([rank, outcomes["checksum"].fill_null(0).to_numpy(), time]))
+        first_number = sum(map(len, self._ranks))
+        self._ranks.append(rank)
 
         # The first pass handles the first metric that reads each field, the second pass the second metric, and so on.
         # So one pass is enough unless two metrics read the same field.
@@ -163,15 +161,15 @@ class FactMetrics:
         cell = np.concatenate([piece.cell for piece in self._readings])
         value = np.concatenate([piece.value for piece in self._readings])
         outcome = np.concatenate(self._outcomes)
-        place = _number_in_order(*np.concatenate(self._sort_keys, axis=1))[outcome]
+        rank = np.concatenate(self._ranks)[outcome]
         steps = self._steps.find() if self._steps else None
 
         self._steps = None
         self._readings.clear()
         self._outcomes.clear()
-        self._sort_keys.clear()
+        self._ranks.clear()
 
-        order = np.argsort(place, kind="stable")
+        order = np.argsort(rank, kind="stable")
         readings = _Readings(cell[order], value[order])
         if steps is None:
             return readings
@@ -240,21 +238,6 @@ class _Cells:
         first_metric = self._contract.take(window).map_to_integers(self._first_metric.__getitem__)
         position = cell - self._first_cell[window]
         return DictionaryColumn(first_metric + position, self.metrics)
-
-
-def _number_in_order(rank: Integers, checksum: Integers, time: Integers) -> Integers:
-    """Return each outcome's position when sorted by event time, with ties broken by checksum.
-
-    `rank` breaks ties by the raw bytes, which would bias `first` and `last`: `true` would always sort after `false`.
-    Readouts also break ties by checksum, so they agree with the facts.
-    """
-    order = np.argsort(rank, kind="stable")
-    tied = np.flatnonzero(equals_neighbour(time[order]))
-    order[tied] = order[tied][np.lexsort((checksum[order[tied]], time[order[tied]]))]
-
-    place = np.empty_like(order)
-    place[order] = np.arange(len(order))
-    return place
 
 
 def _fields_of(outcomes: pa.Table) -> _Fields:
