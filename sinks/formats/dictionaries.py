@@ -14,12 +14,14 @@ from sinks.formats.arrays import Booleans, list_offsets, map_entries
 
 
 def without_unused_entries(rows: pa.Table) -> pa.Table:
-    """Return the rows with only the texts that they use in their dictionaries, also in the keys of maps."""
-    for index, (field, column) in enumerate(zip(rows.schema, rows.columns, strict=True)):
-        if _has_dictionary(field.type) and not all(_is_used(_coded(chunk)).all() for chunk in column.chunks):
-            # Chunks that share a dictionary are written faster.
-            compacted = pa.chunked_array([*map(_compact, column.chunks)], field.type).unify_dictionaries()
-            rows = rows.set_column(index, field, compacted)
+    """Return the rows without the texts of `UnusedEntries` in their dictionaries, also in the keys of maps."""
+    unused = UnusedEntries()
+    unused.add(rows)
+    for name in {name for name, _ in unused.texts()}:
+        field = rows.field(name)
+        # Chunks that share a dictionary are written faster.
+        compacted = pa.chunked_array([*map(_compact, rows[name].chunks)], field.type).unify_dictionaries()
+        rows = rows.set_column(rows.column_names.index(name), field, compacted)
     return rows
 
 
@@ -41,7 +43,7 @@ class UnusedEntries:
                     self._unused[name] = pa.concat_arrays([self._unused[name], unused]).unique()
 
     def texts(self) -> list[tuple[str, str]]:
-        """Return each unused text with its column. The empty text begins each dictionary of a segment."""
+        """Return each unused text with its column, except the empty text."""
         return [
             (name, text)
             for name, unused in self._unused.items()
@@ -63,6 +65,7 @@ def _is_used(coded: pa.DictionaryArray) -> Booleans:
     if len(is_used) <= 1:
         return np.full(len(is_used), coded.null_count < len(coded))
 
+    is_used[0] = coded.dictionary[0].as_py() == ""  # it begins each dictionary of a segment, and reveals nothing
     codes = coded.indices.drop_null().to_numpy()
     is_used[codes[::64]] = True  # most dictionaries are small, so a sample has all their entries
     if not is_used.all():

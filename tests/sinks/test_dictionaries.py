@@ -34,3 +34,9 @@ def test_an_entry_that_another_batch_of_the_file_uses_is_used():
 def test_a_single_entry_is_unused_if_all_rows_are_null():
     rows = pa.table({"texts": pa.array(["a", None]).dictionary_encode()})
     assert (unused(rows), unused(rows[1:])) == ([], [("texts", "a")])
+
+
+def test_rows_are_not_copied_for_the_empty_text_or_a_text_of_another_chunk():
+    rows = pa.table({"texts": pa.array(["", "a", "b"]).dictionary_encode()})
+    chunked = pa.concat_tables([rows[1:2], rows[2:]])
+    assert without_unused_entries(chunked) is chunked
