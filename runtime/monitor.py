@@ -5,18 +5,15 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from http import HTTPStatus
-from typing import Final, Literal, NamedTuple
+from functools import partial
+from typing import Literal, NamedTuple
 
-from aiohttp import web
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from runtime.settings import Settings
 from runtime.web_server import WebServer
-
-CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class PrometheusMetric(NamedTuple):
@@ -60,10 +57,7 @@ class ProcessMonitor(Collector):
         registry.register(self)
         ProcessCollector(registry=registry)
 
-        def metrics() -> web.Response:
-            return web.Response(body=generate_latest(registry), headers={"Content-Type": CONTENT_TYPE})
-
-        server = WebServer({"/metrics": metrics, "/livez": self._livez})
+        server = WebServer(partial(generate_latest, registry), {"live": self.why_not_live})
         loop = asyncio.new_event_loop()
         loop.run_until_complete(server.start(settings.web_host, port))
         thread = threading.Thread(target=loop.run_forever, name="web", daemon=True)
@@ -75,8 +69,3 @@ class ProcessMonitor(Collector):
             thread.join()
             loop.run_until_complete(server.close())
             loop.close()
-
-    def _livez(self) -> web.Response:
-        reasons = self.why_not_live()
-        status = HTTPStatus.SERVICE_UNAVAILABLE if reasons else HTTPStatus.OK
-        return web.json_response({"live": not reasons, "reasons": reasons}, status=status)

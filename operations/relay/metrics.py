@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Final
 
 from contracts.durations import SECOND
@@ -41,43 +42,35 @@ RELAY_METRICS: Final[Mapping[str, PrometheusMetric]] = {
 }
 
 
-class RelayMetrics:
-    """Collects the metrics of a relay. The relay runs in another thread, so collections are copied before iterating."""
+def relay_samples(relay: Relay) -> Iterator[PrometheusSample]:
+    """Yield the current values of `RELAY_METRICS`. The relay runs in another thread, so collections are copied."""
+    for topic, tally in [*relay.publisher.tallies.items()]:
+        yield "evidence_relay_records_total", [topic], tally.records
+        yield "evidence_relay_skipped_total", [topic], tally.skipped
+        yield "evidence_relay_dead_letters_total", [topic], sum([*tally.dead_letters.values()])
+        for kind, count in tally.events.copy().items():
+            yield "evidence_relay_events_total", [topic, kind], count
 
-    def __init__(self, relay: Relay) -> None:
-        self._relay = relay
-        self._clock = Clock()
-        self._started_at = self._clock.now()
+    for file in relay.files.invalid_files:
+        yield "evidence_relay_invalid_source_files", [file], 1
 
-    def samples(self) -> Iterator[PrometheusSample]:
-        """Yield the name, label values and current value of each metric in `RELAY_METRICS`."""
-        for topic, tally in [*self._relay.publisher.tallies.items()]:
-            yield "evidence_relay_records_total", [topic], tally.records
-            yield "evidence_relay_skipped_total", [topic], tally.skipped
-            yield "evidence_relay_dead_letters_total", [topic], sum([*tally.dead_letters.values()])
-            for kind, count in tally.events.copy().items():
-                yield "evidence_relay_events_total", [topic, kind], count
+    absent = Counter[tuple[str, ...]]()
+    for source in {*relay.sources.values()}:
+        for (field, reason), count in [*source.mapping.absent.items()]:
+            absent[source.file, field.name, reason] += count
+    for labels, count in absent.items():
+        yield "evidence_relay_absent_values_total", [*labels], count
 
-        for file in self._relay.files.invalid_files:
-            yield "evidence_relay_invalid_source_files", [file], 1
-
-        absent = Counter[tuple[str, ...]]()
-        for source in {*self._relay.sources.values()}:
-            for (field, reason), count in [*source.mapping.absent.items()]:
-                absent[source.file, field.name, reason] += count
-        for labels, count in absent.items():
-            yield "evidence_relay_absent_values_total", [*labels], count
-
-        now = self._clock.now()
-        partitions = [*self._relay.partitions.items()]
-        for (topic, number), partition in partitions:
-            relayed_through = partition.relayed_through or self._started_at  # 0 means that it is not known yet
-            is_current = now - partition.confirmed_through <= _CURRENT_FOR
-            lag = 0 if is_current else now - relayed_through
-            yield "evidence_relay_lag_seconds", [topic, str(number)], max(lag, 0) / 1_000_000
-        yield "evidence_relay_paused_partitions", [], sum(bool(partition.pause_reason) for _, partition in partitions)
+    now = Clock().now()
+    partitions = [*relay.partitions.items()]
+    for (topic, number), partition in partitions:
+        relayed_through = partition.relayed_through or relay.started_at  # 0 means that it is not known yet
+        is_current = now - partition.confirmed_through <= _CURRENT_FOR
+        lag = 0 if is_current else now - relayed_through
+        yield "evidence_relay_lag_seconds", [topic, str(number)], max(lag, 0) / 1_000_000
+    yield "evidence_relay_paused_partitions", [], sum(bool(partition.pause_reason) for _, partition in partitions)
 
 
 def serving_metrics(settings: Settings, relay: Relay) -> AbstractContextManager[None]:
     """Serve /metrics and /livez from a thread while the block runs."""
-    return ProcessMonitor(RELAY_METRICS, RelayMetrics(relay).samples).serving(settings, PORT)
+    return ProcessMonitor(RELAY_METRICS, partial(relay_samples, relay)).serving(settings, PORT)

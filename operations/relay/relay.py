@@ -121,7 +121,7 @@ class Relay:
         admin = await_brokers(settings.librdkafka())
         has_events = any(end for topic in own_topics.values() for end in topic.end.values())
         self._may_have_run = has_events and topic_exists(admin, relay_dead_letter_topic(settings))
-        self._started_at = self._clock.now()
+        self.started_at = self._clock.now()
         self._offsets_at_start = offsets_of(admin, self.sources)
         for topic in self.sources.keys() - self._offsets_at_start.keys():
             problem = f"the topic {topic} does not exist; correct {self.sources[topic].file}"
@@ -377,7 +377,7 @@ class Relay:
             mark = oldest_mark(commits.values(), topic) if is_added else read_mark(commit.metadata)
             partition = SourcePartition(max(commit.offset, first), mark.through, end, self.publisher.tally(topic))
             if at_start:
-                partition.confirm((topic, number), TopicEnds(self._started_at, at_start), self._clock.now())
+                partition.confirm((topic, number), TopicEnds(self.started_at, at_start), self._clock.now())
             self.partitions[topic, number] = partition
 
         consumer.assign(

@@ -15,7 +15,7 @@ from contracts.times import format_time, parse_time, to_datetime
 from contracts.wire.partitioners import murmur2_partition
 from operations.relay import metrics as metrics_module
 from operations.relay import relay as relay_module
-from operations.relay.metrics import PORT, RELAY_METRICS, RelayMetrics, serving_metrics
+from operations.relay.metrics import PORT, RELAY_METRICS, relay_samples, serving_metrics
 from operations.relay.relay import Relay
 from operations.relay.retry import RelayRetry, retire_relay
 from operations.source_files.fields import read_source_file
@@ -231,7 +231,7 @@ def test_a_relay_that_cannot_fetch_is_behind_but_not_in_a_quiet_source(apache, r
     with closing(MovableBroker(apache)) as broker, relayed.relaying(bootstrap_servers=broker.bootstrap) as relay:
 
         def lagging():
-            samples = RelayMetrics(relay).samples()
+            samples = relay_samples(relay)
             return [labels[0] for name, labels, lag in samples if name == "evidence_relay_lag_seconds" and lag]
 
         until(lambda: relayed.units() and not lagging())

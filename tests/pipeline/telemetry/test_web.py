@@ -11,12 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from pipeline.telemetry.health import DiskSpace, WorkerState
+from pipeline.telemetry.health import DiskSpace, WorkerState, why_not_ready
 from pipeline.telemetry.metrics import WorkerMetrics
-from pipeline.telemetry.web import worker_pages
 from pipeline.write.partition_buffer import PartitionBuffer
-from runtime.monitor import CONTENT_TYPE
-from runtime.web_server import MAX_CONNECTIONS, WebServer
+from runtime.web_server import CONTENT_TYPE, MAX_CONNECTIONS, WebServer
 from tests.support.pipeline.lab import TOPICS
 from tests.support.pipeline.worker_states import MONO, partition, worker
 from tests.support.ports import free_port
@@ -31,7 +29,8 @@ async def serving(state: WorkerState | None = None) -> AsyncIterator[int]:
     def shown() -> WorkerState:
         return state or worker(partition())
 
-    server, port = WebServer(worker_pages(WorkerMetrics(tuple(TOPICS), shown), shown)), free_port()
+    checks = {"live": list, "ready": lambda: why_not_ready(shown())}
+    server, port = WebServer(WorkerMetrics(tuple(TOPICS), shown).exposition, checks), free_port()
     await server.start("127.0.0.1", port)
     try:
         yield port
@@ -114,7 +113,7 @@ async def test_a_client_that_is_too_slow_is_disconnected(monkeypatch: pytest.Mon
 @pytest.mark.asyncio
 async def test_a_port_that_is_taken_is_reported_with_the_setting(caplog: pytest.LogCaptureFixture) -> None:
     async with serving() as port:
-        await WebServer({}).start("127.0.0.1", port)
+        await WebServer(bytes, {}).start("127.0.0.1", port)
     [message] = caplog.messages
     assert message.startswith(f"no web server: cannot listen on 127.0.0.1:{port} (")
     assert message.endswith("set EVIDENCE_WEB_PORT to a free port, or to 0 for none")
