@@ -124,10 +124,7 @@ def _enforce_stop_timeout(stop: threading.Event) -> None:
 def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
     start = None if since is None else Clock().now() - parse_duration_option("--since", since, may_be_zero=True)
     job = RelayRetry(settings)
-    if start is None:
-        job.dead_letters()
-    else:
-        job.since(start)
+    job.run(start)
     if count := job.corrections.uncorrected:
         problem = (
             f"{count_of(count, 'changed event')} cannot be corrected; "

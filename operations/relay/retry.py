@@ -2,7 +2,6 @@
 
 import logging
 from collections import Counter
-from collections.abc import Iterable, Mapping
 from contextlib import closing
 from itertools import chain, islice
 from typing import Final
@@ -11,7 +10,7 @@ import msgspec
 from confluent_kafka import KafkaError as Code
 from confluent_kafka import KafkaException, Message, TopicPartition
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.errors import KafkaError, NotPermitted
 from operations.relay.continuity import destination_of
 from operations.relay.corrections import RetryCorrections
@@ -57,26 +56,19 @@ class RelayRetry:
 
         self.corrections = RetryCorrections(Clock().now())
 
-    def dead_letters(self) -> None:
-        """Relay the records of all waiting dead letters. A record that fails again gets a new dead letter."""
-        self._run({}, [])
+    def run(self, since: Instant | None = None) -> None:
+        """Relay the records of all waiting dead letters, and all records since a time. Mark the letters as retried.
 
-    def since(self, record_time: int) -> None:
-        """Relay all records since a time, in µs, and the records of older dead letters."""
-        topics = offsets_of(self._admin, self.sources)
-        starts = offsets_since(self._settings, [*topics], record_time) if topics else {}
-        ranges = {(name, number): range(start, topics[name].end[number]) for (name, number), start in starts.items()}
-        self._run(ranges, [record_time])
-
-    def _run(self, ranges: Mapping[PartitionKey, range], start_times: Iterable[int]) -> None:
-        """Relay the records of all waiting dead letters and those in `ranges`, and mark the letters as retried.
-
-        First it reads the events that were published since the earliest letter or start time, so that they are
-        corrected instead of counted twice.
+        First it reads the events that were published since the earliest letter or that time, so that they are
+        corrected instead of counted twice. A record that fails again gets a new dead letter.
         """
+        topics = {} if since is None else offsets_of(self._admin, self.sources)
+        starts = offsets_since(self._settings, [*topics], since or 0) if topics else {}
+        ranges = {(name, number): range(start, topics[name].end[number]) for (name, number), start in starts.items()}
+
         retried, ends = waiting_offsets(self._settings)
         letter_times = (letter.timestamp * 1000 for letter in read_letters(self._settings, retried, ends))
-        earliest = min(chain(start_times, letter_times), default=None)
+        earliest = min(chain([] if since is None else [since], letter_times), default=None)
 
         with closing(self.publisher), closing(self.corrections):
             if earliest is not None:

@@ -44,7 +44,7 @@ def test_a_record_counts_once_after_a_kill(relayed):
     with running(environment(soon_replaced), "relay", log=relayed.deployment.home / "relay.log"):
         until(relayed.units)
     relayed.relay_to_end()
-    RelayRetry(relayed.settings).since(0)  # wherever the kill came, each record is now published at least twice
+    RelayRetry(relayed.settings).run(since=0)  # wherever the kill came, each record is now published at least twice
 
     outcomes = relayed.read(relayed.settings.outcomes_topic)
     assert len(outcomes) >= 800
@@ -113,7 +113,7 @@ def test_unreadable_records_block_nothing_and_are_relayed_after_a_fix(relayed, c
 
     (relayed.settings.sources / "calls.yaml").unlink()
     relayed.source("other", CALLS)
-    RelayRetry(relayed.settings).dead_letters()
+    RelayRetry(relayed.settings).run()
     assert count_relay_dead_letters(relayed.admin, relayed.settings) == 1  # kept for a relay that has the file
 
     written = [*relayed.settings.topics, relay_dead_letter_topic(relayed.settings)]

@@ -116,7 +116,7 @@ def test_unrelayed_records_count_as_lost_until_a_retry_and_then_count_once(shop,
 
     fixed = ORDERS.replace("wrong", "b").replace("small: 1", "small: 2, large: 9")
     shop.source("orders", fixed.replace("timestamp: at", "timestamp: {from: at, zone: UTC}"))
-    RelayRetry(shop.settings).since(0)
+    RelayRetry(shop.settings).run(since=0)
     shop.deployment.read_to_end("--close-windows")
     assert totals(shop, "paid") == [2, 2, 0, 9, 2, 2]
     assert totals(shop, "cost") == [2, 2, 2, 9, 2, 2]
@@ -138,7 +138,7 @@ def test_a_retry_reports_the_exposures_that_it_cannot_take_back(shop, edit, unco
     shop.source("assigned", ASSIGNED.replace(*edit))
 
     retry = RelayRetry(shop.settings)
-    retry.since(0)
+    retry.run(since=0)
     assert retry.corrections.uncorrected == uncorrected
 
 
@@ -150,7 +150,7 @@ def test_a_retry_corrects_the_time_of_an_outcome_without_a_flag(shop):
 
     shop.source("orders", ORDERS.replace("timestamp: at", "timestamp: paid_at", 1))
     for _ in range(2):
-        RelayRetry(shop.settings).since(0)
+        RelayRetry(shop.settings).run(since=0)
     shop.deployment.read_to_end("--close-windows")
     assert totals(shop, "paid")[0] == 1
 
@@ -166,7 +166,7 @@ def test_the_last_version_of_a_row_from_debezium_counts(shop):
     producer.flush(30)
 
     assert not shop.relay_to_end()[topic].dead_letters
-    RelayRetry(shop.settings).since(0)
+    RelayRetry(shop.settings).run(since=0)
     shop.deployment.read_to_end("--close-windows")
     assert totals(shop, "paid") == [0, 15.25, 20, 0, 0, 0]  # changed, paid later, deleted, refunded
 
@@ -195,7 +195,7 @@ def test_records_that_expire_unread_still_count_as_lost_after_a_retry(relayed, i
 
     with relayed.relaying():
         until(lambda: relayed.units() == {"u3", "u4"})
-    RelayRetry(relayed.settings).dead_letters()
+    RelayRetry(relayed.settings).run()
     [letter] = read_letters(relayed.settings, *waiting_offsets(relayed.settings))
     assert (letter.records, {event.flag for event in letter.lost}) == (3, {"route"})
 
@@ -286,7 +286,7 @@ def test_data_of_a_forgotten_person_is_erased_and_does_not_return(shop, tmp_path
     ErasureRequest(imported["EVIDENCE_LAKE"], [person], clock=Clock().now, new_id=lambda: uuid4().hex[:12]).run(str)
 
     shop.source("assigned", ASSIGNED.replace("timestamp: at", "timestamp: {from: at, zone: UTC}"))
-    RelayRetry(shop.settings).since(0)
+    RelayRetry(shop.settings).run(since=0)
     shop.deployment.read_to_end("--close-windows")
     assert files_with(home, person) == []
 
