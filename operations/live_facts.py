@@ -76,18 +76,11 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     flag_views: bool = True,
     longest_window: Duration = 0,
     since: Instant = 0,
-    add_views: views.AddViews | None = None,
 ) -> duckdb.DuckDBPyConnection:
     """Return an in-memory DuckDB connection with all views of the lake, a directory or a URL; close it after use.
 
     It has the options and errors of `unit_metrics.views.connect`, and adds the views that need the join.
     """
-
-    def add_all_views(connection: duckdb.DuckDBPyConnection, whole: LakePart) -> None:
-        create_live_facts(connection, whole)
-        if add_views:
-            add_views(connection, whole)
-
     return views.connect(
         lake,
         checkpoints,
@@ -95,7 +88,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
         flag_views=flag_views,
         longest_window=longest_window,
         since=since,
-        add_views=add_all_views,
+        add_views=create_live_facts,
     )
 
 

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -41,30 +41,7 @@ class DeadLetterFactory:
         self, refusal: RecordRefusal, names: RecordNames, log: PartitionLog, now: Instant
     ) -> OutgoingRecord:
         """Return the dead letter of a refused record, at `now`."""
-        record = refusal.record
-        return _to_record(
-            DeadLetter(
-                generation=log.generation,
-                topic=log.topic,
-                partition=log.partition,
-                offset=record.offset,
-                reason=refusal.reason,
-                stage=refusal.stage,
-                message=refusal.message,
-                details=refusal.details,
-                group=self.group,
-                failed_at_us=now,
-                timestamp_us=record_time(record.timestamp),
-                version=self.version,
-                replay_count=replay_count(record.headers),
-                key=record.key,
-                value=record.value,
-                original_headers=tuple(record.headers),
-                cut=record.value.whole if isinstance(record.value, TruncatedValue) else None,
-                flag=names.flag,
-                variation=names.variation,
-            )
-        )
+        return _to_record(self._letter(refusal, names, log, now), log)
 
     def for_unjoined(self, row: Mapping[str, Any], target: PartitionLog, now: Instant) -> OutgoingRecord:
         """Return the dead letter of an event that a close has not joined, at `now`.
@@ -80,29 +57,47 @@ class DeadLetterFactory:
         refusal = RecordRefusal(row["reason"], "close", _CLOSE_MESSAGES[row["reason"]], json.dumps(details), record)
         # Take flag and variation from the decoded row. The raw record may have the flag's value instead of a variation.
         names = RecordNames(row["flag_key"], row["variation"])
-        letter = self.for_refusal(refusal, names, PartitionLog(row["generation"], row["topic"], row["partition"]), now)
-        return _redirect(letter, target.topic + DLQ_SUFFIX, target.partition)
+        letter = self._letter(refusal, names, PartitionLog(row["generation"], row["topic"], row["partition"]), now)
+        return _to_record(letter, target)
+
+    def _letter(self, refusal: RecordRefusal, names: RecordNames, log: PartitionLog, now: Instant) -> DeadLetter:
+        record = refusal.record
+        return DeadLetter(
+            generation=log.generation,
+            topic=log.topic,
+            partition=log.partition,
+            offset=record.offset,
+            reason=refusal.reason,
+            stage=refusal.stage,
+            message=refusal.message,
+            details=refusal.details,
+            group=self.group,
+            failed_at_us=now,
+            timestamp_us=record_time(record.timestamp),
+            version=self.version,
+            replay_count=replay_count(record.headers),
+            key=record.key,
+            value=record.value,
+            original_headers=tuple(record.headers),
+            cut=record.value.whole if isinstance(record.value, TruncatedValue) else None,
+            flag=names.flag,
+            variation=names.variation,
+        )
 
 
-def _redirect(letter: OutgoingRecord, topic: str, partition: int) -> OutgoingRecord:
-    shrink = letter.shrink
-    redirected_shrink = (lambda: _redirect(shrink(), topic, partition)) if shrink else None
-    return replace(letter, topic=topic, partition=partition, shrink=redirected_shrink)
-
-
-def _to_record(letter: DeadLetter) -> OutgoingRecord:
+def _to_record(letter: DeadLetter, target: PartitionLog) -> OutgoingRecord:
     return OutgoingRecord(
-        topic=letter.topic + DLQ_SUFFIX,
-        partition=letter.partition,
+        topic=target.topic + DLQ_SUFFIX,
+        partition=target.partition,
         key=letter.key,
         value=letter.value,
         headers=letter.headers(),
         timestamp=letter.failed_at_us // 1000,
-        shrink=partial(_shrink, letter) if letter.value or letter.longest_part else None,
+        shrink=partial(_shrink, letter, target) if letter.value or letter.longest_part else None,
         fallback_partition=FALLBACK_PARTITION,
         fallback_timestamp=letter.timestamp_us // 1000,
     )
 
 
-def _shrink(letter: DeadLetter) -> OutgoingRecord:
-    return _to_record(letter.truncate(min(CUT_BYTES, letter.longest_part // 4)))
+def _shrink(letter: DeadLetter, target: PartitionLog) -> OutgoingRecord:
+    return _to_record(letter.truncate(min(CUT_BYTES, letter.longest_part // 4)), target)

@@ -1,5 +1,7 @@
 """Notes the records that Kafka's compaction deleted before a worker read them, so that readouts know of the loss."""
 
+from operator import attrgetter
+
 from contracts.durations import Instant
 from contracts.times import MIN_TIME
 from pipeline.write.partition_buffer import PartitionBuffer
@@ -37,9 +39,5 @@ def with_compacted_records(base: Manifest, unsaved: PartitionBuffer, now: Instan
 
 
 def _is_continued(earlier: Gap, later: Gap) -> bool:
-    is_same_log = (earlier.generation, earlier.topic, earlier.partition) == (
-        later.generation,
-        later.topic,
-        later.partition,
-    )
-    return is_same_log and earlier.reason == later.reason and earlier.next_offset == later.first_offset
+    place_and_reason = attrgetter("generation", "topic", "partition", "reason")
+    return place_and_reason(earlier) == place_and_reason(later) and earlier.next_offset == later.first_offset
