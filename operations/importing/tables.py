@@ -1,7 +1,6 @@
 """Turns each row of a table into an exposure and its outcomes, with IDs that are the same in every import.
 
-The events are described by entries of a source file, like the relay's. SQL parses the cells and applies these entries,
-which is several times faster than mapping each row in Python.
+SQL parses the cells and builds the events, which is several times faster than mapping each row in Python.
 """
 # ruff: noqa: S608 - SQL is composed of our own names, and texts that `literal` escaped
 
@@ -23,7 +22,7 @@ from operations.importing.columns import TableLayout
 from operations.importing.names import NO_FAILURE, call_columns, snake_case
 from operations.importing.spool import EventSpool, SkippedRow
 from operations.importing.variations import no_variation_error, variation_sql
-from operations.source_files.fields import ATTRIBUTE_PREFIX, EventEntry
+from operations.source_files.fields import ATTRIBUTE_PREFIX
 from sinks.sql_text import literal
 from unit_metrics.files.cells import END_OF_DAY, is_midnight
 from unit_metrics.files.delimited import BadRow, BadRowHandler
@@ -118,10 +117,10 @@ class TableImport:
         self._report_bad_cells(is_good, lose_cell)
         self._parse_rows(is_good)
         if self.has_exposures:
-            spool.add_query(self._events_query(self._exposure_entry(), condition="true"))
+            spool.add_query(self._exposures_query())
         for event, fields in self._outcome_fields().items():
-            entry = self._entry("outcome", event, fields | self._condition_fields(event))
-            spool.add_query(self._events_query(entry, self._has_outcome_sql(event, fields)))
+            has_outcome = self._has_outcome_sql(event, fields)
+            spool.add_query(self._events_query("outcome", event, fields | self._condition_fields(event), has_outcome))
         self.layout.sheet.connection.execute("DROP TABLE parsed")
 
     @property
@@ -245,11 +244,8 @@ class TableImport:
             return False
         return bool(self.layout.sheet.select("line", f"WHERE NOT {is_midnight(time.column.cell, time.value)} LIMIT 1"))
 
-    def _exposure_entry(self) -> EventEntry:
-        """Return the mapping from rows to exposures.
-
-        It sets `modelRoute` and `failed` only if the table has such columns.
-        """
+    def _exposures_query(self) -> str:
+        """Return the query of the exposures. They have `modelRoute` and `failed` only if the table has such columns."""
         fields = {f"{ATTRIBUTE_PREFIX}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns)}
         if "model" in self.layout.roles:
             fields["modelRoute"] = "model"
@@ -257,7 +253,7 @@ class TableImport:
             fields["failed"] = "failed"
         unit = self.layout.roles.get("unit")
         kind_of_unit = self.contract.unit or (unit and unit_kind(unit.column.title)) or "row"
-        return self._entry("exposure", _EXPOSURE, fields, assignmentUnit=kind_of_unit)
+        return self._events_query("exposure", _EXPOSURE, fields, "true", assignmentUnit=kind_of_unit)
 
     def _outcome_fields(self) -> dict[str, dict[str, str]]:
         """Return the numeric fields of each outcome event. Unused columns are kept for metrics that are added later."""
@@ -297,19 +293,6 @@ class TableImport:
                 return f"{fields[metric.name]} > 0"
         return f"coalesce({', '.join(fields.values())}) IS NOT NULL"
 
-    def _entry(self, kind: Kind, event: str, fields: Mapping[str, str], **constants: str) -> EventEntry:
-        """Return the source file entry that maps rows to one event. `fields` maps its fields to columns of `parsed`."""
-        paths = {**fields, "eventId": "identity", "unitId": "unit_id", "timestamp": "moment"}
-        if "request" in self.layout.roles:
-            paths.setdefault("userRequestId", "request")
-        elif self.has_exposures:  # each row is a request; by time, its outcomes could belong to its neighbours
-            paths.setdefault("userRequestId", "row_name")
-        constants["event"] = event
-        if self.has_exposures:
-            paths["variation"] = "variation"
-            constants["flagKey"] = self.contract.flag_key
-        return EventEntry.model_construct(kind=kind, set=constants, fields={**paths})
-
     def _identity_sql(self, event: str) -> str:
         """Return the SQL for an event's ID. One row may give several outcomes, so their IDs depend on their names."""
         if event in {_EXPOSURE, IMPORTED_OUTCOME}:
@@ -318,13 +301,23 @@ class TableImport:
             return f"row_id || {literal('#' + event)}"
         return f"row_id || '-' || left(md5({literal(event)}), 8)"
 
-    def _events_query(self, entry: EventEntry, condition: str) -> str:
-        """Return the query that maps rows to the events that `entry` describes, with the columns of `SpooledEvent`."""
-        event = str(entry.set["event"])
+    def _events_query(self, kind: Kind, event: str, fields: Mapping[str, str], condition: str, **constants: str) -> str:
+        """Return the query that maps rows to events, as `SpooledEvent`. `fields` maps fields to columns of `parsed`."""
+        columns = {**fields, "eventId": "identity", "unitId": "unit_id", "timestamp": "moment"}
+        if "request" in self.layout.roles:
+            columns.setdefault("userRequestId", "request")
+        elif self.has_exposures:  # each row is a request; by time, its outcomes could belong to its neighbours
+            columns.setdefault("userRequestId", "row_name")
+        constants["event"] = event
+        if self.has_exposures:
+            columns["variation"] = "variation"
+            constants["flagKey"] = self.contract.flag_key
+
+        values = {name: literal(text) for name, text in constants.items()} | columns
         flag_key = literal(self.contract.flag_key) if self.has_exposures else "NULL"
         return f"""
-            SELECT file, line, {literal(entry.kind)}, {flag_key}, {literal(event)}, unit_id, time, identity,
-                encode({_event_json(entry)})
+            SELECT file, line, {literal(kind)}, {flag_key}, {literal(event)}, unit_id, time, identity,
+                encode({_event_json(values)})
             FROM (
                 SELECT *, {self._identity_sql(event)} AS identity, coalesce(unit, row_id) AS unit_id,
                     'row-' || row_id AS row_name,
@@ -333,11 +326,8 @@ class TableImport:
             )"""
 
 
-def _event_json(entry: EventEntry) -> str:
-    """Return the SQL that builds an entry's event as JSON. The entry's paths must be plain column names."""
-    values = {name: literal(str(constant)) for name, constant in entry.set.items()}
-    values |= {name: str(column) for name, column in entry.fields.items()}
-
+def _event_json(values: Mapping[str, str]) -> str:
+    """Return the SQL that builds an event as JSON, given the SQL of each field."""
     fields: dict[str, str] = {}
     attributes: dict[str, str] = {}
     for name, value in values.items():
