@@ -103,7 +103,7 @@ def test_unrelayed_records_count_as_lost_until_a_retry_and_then_count_once(shop,
     assert "could not read 2 of the records for paid" in str(readout(before))
     if first_run:
         assert totals(shop, "paid")[:4] == [1, 0, 1, None]
-    page = dead_letters_page("shop", [], count_relay_letters(shop.settings.lake, "shop"))
+    page = dead_letters_page("shop", [], count_relay_letters(shop.settings.lake, "shop"), None, datetime.now(UTC))
     assert "no time zone" in page
     assert "not JSON" not in page
 
@@ -213,7 +213,9 @@ def test_dead_letters_that_no_retry_can_repair_are_dismissed_and_still_count_as_
     topic = relayed.source("calls", CALLS, 1)
     relayed.publish(topic, [call(0), b"no JSON", b"nor this"])
     assert open_and_lost() == (2, 2)
-    assert "evidence relay --dismiss" in dead_letters_page(None, [], count_relay_letters(relayed.settings.lake, None))
+    assert "evidence relay --dismiss" in dead_letters_page(
+        None, [], count_relay_letters(relayed.settings.lake, None), None, datetime.now(UTC)
+    )
 
     relayed.publish(topic, [b"before the worker has counted it"])
     relayed.relay_to_end()

@@ -5,6 +5,7 @@ import json
 import re
 import shlex
 from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 from confluent_kafka import OFFSET_END, Producer, TopicPartition
@@ -40,7 +41,9 @@ def first_advice(shown):
 def command_on_page(deployment):
     """Return the first command on the page of dead letters; None if the page counts no dead letter."""
     groups = DeadLetterCounter(deployment.settings.lake).count(Clock().now()).groups
-    command = re.search(r"<code>(evidence dlq .+?)</code>", dead_letters_page(None, groups, []))
+    command = re.search(
+        r"<code>(evidence dlq .+?)</code>", dead_letters_page(None, groups, [], None, datetime.now(UTC))
+    )
     return command and html.unescape(command[1])
 
 
