@@ -107,9 +107,18 @@ def test_another_model_that_repairs_a_refusal_is_a_fallback(tmp_path):
     assert column(exported, "requests", "fallback_used") == column(exported, "units", "fallbacks > 0") == fallbacks
 
 
-def test_another_model_is_a_fallback_before_a_cache_hit_only_if_it_follows_a_failure(tmp_path):
-    failure, other, hit = ("gpt-4.1", None), ("gpt-4o", {}), ("cache", {})
-    attempts = [[failure, other, hit], [other, hit], [other, failure, hit], [other, failure, other, failure]]
+def test_an_undeclared_model_is_a_fallback_before_a_cache_hit_only_if_it_follows_a_failure(tmp_path):
+    answer, failure, other, hit = ("gpt-4.1", {}), ("gpt-4.1", None), ("embedder", {}), ("cache", {})
+    attempts = [[answer], [failure, other, hit], [other, hit], [other, failure, hit], [other, failure, other, failure]]
     play, exported = play_requests(tmp_path, [(request, []) for request in attempts])
-    fallbacks = [True, False, False, False]
+    fallbacks = [False, True, False, False, False]
     assert requests_of_rules(play).fallback.tolist() == column(exported, "requests", "fallback_used") == fallbacks
+
+
+def test_the_model_of_control_is_a_fallback_unless_the_planned_model_answers_too(tmp_path):
+    answer, of_control, hit, failed_title = ("gpt-4.1", {}), ("gpt-4o", {}), ("cache", {}), ("titler", None)
+    attempts = [[of_control, hit], [of_control, failed_title], [of_control, answer], [answer, of_control, hit]]
+    play, exported = play_requests(tmp_path, [(request, []) for request in attempts])
+    fallbacks = [True, True, False, False]
+    assert requests_of_rules(play).fallback.tolist() == fallbacks
+    assert column(exported, "requests", "fallback_used") == column(exported, "units", "fallbacks > 0") == fallbacks

@@ -10,7 +10,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import Duration, Instant
-from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.wire.markers import VERSION_MARKER
@@ -21,6 +20,7 @@ from unit_metrics.entries.measuring import UNNAMED
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.entries.updates import find_redated
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
+from unit_metrics.kernel.bills import bill_names
 from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
 from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import rank_versions, read_positions
@@ -126,7 +126,7 @@ class ReadingConverter:
             return
         variables = {"flag_key": self.contract.flag_key, "events_since": self.events_since, "slice": units}
         with_findings = bool(self.findings.guardrails)
-        variables["bill_names"] = sorted({self.contract.call_event, DEFAULT_CALL_EVENT})
+        variables["bill_names"] = sorted(bill_names(self.contract.call_event))
         query = render("entries/readings.sql", sources=self.sources, with_findings=with_findings, **variables)
         for rows in records.query(query):
             columns = dict(zip(rows.column_names, rows.columns, strict=True))

@@ -14,12 +14,16 @@ Any other bill is a further call:
     1,200 tokens, 0.01   1,200 tokens, 0.012    0.01
     1,200 tokens         1,200 tokens, 0.012    0.012
     1,200 tokens, 0.01   300 tokens, 0.50       0.51
+
+That includes the bills of only some of an outcome's calls. The outcome has just their total, so a bill of 300 tokens
+looks the same whether or not it is a part of the 1,200.
 """
 
 from typing import Final
 
 import numpy as np
 
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats, find_hashes, hash_rows, latest_marked_row
 
@@ -29,6 +33,11 @@ _INPUT_TOKEN: Final = 2**24
 """More than the output tokens of any request."""
 _COST_UNIT: Final = 1e-12
 """Costs are added up as multiples of this amount, so that their sums are exact."""
+
+
+def bill_names(*call_events: str) -> set[str]:
+    """Return the names of the outcomes that may be bills, given the names that a flag has for its call outcome."""
+    return {DEFAULT_CALL_EVENT, *call_events}
 
 
 def pack_tokens(input_tokens: Floats, output_tokens: Floats) -> Floats:

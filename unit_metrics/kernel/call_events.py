@@ -13,12 +13,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import Instant
-from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract, Route
 from contracts.wire.columns import EVENT, plain_schema
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import NEVER, hash_rows, is_set, min_by_group
+from unit_metrics.kernel.bills import bill_names
 from unit_metrics.kernel.call_outcomes import (
     MAX_DURATION,
     CallOutcomes,
@@ -170,9 +170,7 @@ class CallEvents(Attempts, CallOutcomes):
 
 def select_bills(unit_events: pa.Table, call_event: str) -> pa.Table:
     """Return the rows of `unit_events` that may be bills, with nulls in the columns of events with a flag."""
-    bills = unit_events.filter(
-        DictionaryColumn.encode(unit_events["event"]).where({call_event, DEFAULT_CALL_EVENT}.__contains__)
-    )
+    bills = unit_events.filter(DictionaryColumn.encode(unit_events["event"]).where(bill_names(call_event).__contains__))
     for field in plain_schema(EVENT):
         if field.name not in {*bills.column_names, "unit_id"}:
             bills = bills.append_column(field.name, pa.nulls(len(bills), field.type))

@@ -30,7 +30,7 @@ from unit_metrics.kernel.arrays import (
     sum_by_group,
     unit_time_keys,
 )
-from unit_metrics.kernel.bills import NO_CALL, BillMatcher, pack_tokens, without_repeats
+from unit_metrics.kernel.bills import NO_CALL, BillMatcher, bill_names, pack_tokens, without_repeats
 from unit_metrics.kernel.calls import NO_KEY, PART_BITS, Attempts, Codes, named_requests
 from unit_metrics.kernel.duplicates import HashTexts
 from unit_metrics.kernel.event_readings import NamedEvents, known_costs
@@ -238,7 +238,7 @@ def read_outcome_columns(
     call_id, is_from_client = hash_call_ids(events.rows["event_id"], events.names, events.is_outcome, hash_ids)
     is_call_outcome = events.is_outcome & describes_call
     if events.rows["variation"].null_count:
-        billed = {DEFAULT_CALL_EVENT, *(name for name, rank in preferences.items() if rank == max(OutcomePreference))}
+        billed = bill_names(*(name for name, rank in preferences.items() if rank == OutcomePreference.CALL_EVENT))
         is_call_outcome &= is_set(events.rows["variation"].is_valid()) | events.names.where(billed.__contains__)
     request_ids = hash_ids(events.rows["user_request_id"]).astype(np.int64)
     return {

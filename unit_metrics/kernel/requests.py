@@ -166,22 +166,26 @@ class Requests:
 def find_helpers(usage: RequestUsage, is_final: Booleans) -> Booleans:
     """Return which attempts are helper calls, such as embeddings: another model ran, but did not replace the planned.
 
-    It replaces the planned model only if that gave no answer; a refused, filtered or empty reply is none. It must also
-    give the request's final answer, or follow a failure that was repaired. So an embedding before a cache hit, or
-    between two failures, replaces nothing.
+    It replaces the planned model only if that gave no answer; a refused, filtered or empty reply is none. A model that
+    no variation declares must also give the request's final answer, or follow a failure that was repaired. So an
+    embedding before a cache hit, or between two failures, replaces nothing.
     """
     marks = usage.attempts.marks
+    is_other_model = (CallMark.OTHER_MODEL | CallMark.UNKNOWN_MODEL).is_in(marks)
+    if not is_other_model.any():
+        return is_other_model
+
+    by_attempt = usage.by_attempt
     is_planned_answer = CallMark.PLANNED_MODEL.is_in(marks)
     is_planned_answer[usage.attempt[has_any_fault(usage.outcomes.faults & ~ANSWER_FAULTS["truncated"])]] = False
-    has_planned_answer = usage.by_attempt.any(is_planned_answer)[usage.by_attempt.request]
+    has_planned_answer = by_attempt.any(is_planned_answer)[by_attempt.request]
 
     is_failed = CallMark.FAILED.is_in(marks)
-    was_repaired = usage.by_attempt.any(is_final & ~is_failed)
-    first_failure = -usage.by_attempt.max(
-        -usage.attempts.time, where=is_failed & was_repaired[usage.by_attempt.request]
-    )
-    gives_answer = is_final | (usage.attempts.time > first_failure[usage.by_attempt.request])
-    return (CallMark.OTHER_MODEL | CallMark.UNKNOWN_MODEL).is_in(marks) & (has_planned_answer | ~gives_answer)
+    was_repaired = by_attempt.any(is_final & ~is_failed)[by_attempt.request]
+    first_failure = -by_attempt.max(-usage.attempts.time, where=is_failed & was_repaired)
+    follows_failure = usage.attempts.time > first_failure[by_attempt.request]
+    gives_answer = ~CallMark.UNKNOWN_MODEL.is_in(marks) | is_final | follows_failure
+    return is_other_model & (has_planned_answer | ~gives_answer)
 
 
 def _latest_faults(outcomes: CallOutcomes, request: Integers, count: int) -> Codes:
