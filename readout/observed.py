@@ -267,8 +267,6 @@ class MetricStats:
     """By the name of the metric or its part."""
     without_outages: SamplePair | None = None
     """Like `overall`, without the times of the candidate's `outages`; None if there are none."""
-    has_only_control_failed: bool = False
-    """Whether there are such outages, and all of them are control's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -394,6 +392,8 @@ class CandidateStats:
     """The first element has all severe findings; empty if there are none."""
     outages: Sequence[tuple[datetime, datetime]] = ()
     """In an A/B test: when one of the two variations failed far more calls than usual."""
+    has_only_control_failed: bool = False
+    """Whether there are such outages, and all of them are control's."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -68,6 +68,8 @@ class VerdictContext:
     """Whether an import has guessed which variation is control, or what a metric means."""
     has_dropped_events: bool = False
     """Whether different events were dropped as duplicates."""
+    has_only_control_failed: bool = False
+    """Whether there were outages, and all of them were control's."""
     sent_for_no: frozenset[str] = frozenset()
     """The names of the metrics whose event is sent for both answers."""
 
@@ -120,13 +122,10 @@ def judge(
     """Judge a metric by the sequential test, or by the final analysis if that is due and is more conclusive."""
     # Show no values for an unusable source: its few matching rows, and the default zeros, would mislead.
     pair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE) if stats.coverage.problem else stats.overall
-    sequential = _Analysis(metric, stats, pair, criteria, context).judge()
-    is_held_by_interval = sequential.cause == "interval" and sequential.name not in GOOD_VERDICTS
-    if is_held_by_interval and stats.has_only_control_failed and stats.without_outages:
-        # Failed requests are cheap and fast, so an outage must not make control the harder one to match.
-        healthy = _Analysis(metric, stats, stats.without_outages, criteria, context).judge()
-        if healthy.name in GOOD_VERDICTS:
-            return healthy._replace(cause="outage")
+    analysis = _Analysis(metric, stats, pair, criteria, context)
+    sequential = analysis.judge()
+    if excused := analysis.excuse_outage(sequential):
+        return excused
     if final_criteria is None or stats.final is None:
         return sequential
     if stats.coverage.problem or sequential.name in {"better", "worse"}:
@@ -330,6 +329,17 @@ class _Analysis:
         if weakest is None or rank(weakest.name) >= rank(self._comparison.finding):
             return None
         return weakest if weakest.name == "as_good" else weakest._replace(name="open")
+
+    def excuse_outage(self, verdict: MetricVerdict) -> MetricVerdict | None:
+        """Return a good verdict if only control's outage prevents it. This is the reverse of `_check_robustness`.
+
+        Failed requests are cheap and fast, so an outage must not make control the harder one to match.
+        """
+        is_held_by_interval = verdict.cause == "interval" and verdict.name not in GOOD_VERDICTS
+        if not (is_held_by_interval and self.context.has_only_control_failed and self.stats.without_outages):
+            return None
+        healthy = replace(self, pair=self.stats.without_outages).judge()
+        return healthy._replace(cause="outage") if healthy.name in GOOD_VERDICTS else None
 
     def _interval_verdict(self) -> MetricVerdict:
         """Use the interval's finding as the verdict.

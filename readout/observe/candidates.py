@@ -41,6 +41,7 @@ from readout.observed import (
     metrics_by_role,
 )
 from readout.result import PeriodRow
+from sinks.committing.manifest import merge_ranges
 from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort
 from unit_metrics.cohorts.measurement import CohortMeasurement, is_conversion_rate, measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, ExperimentPopulation
@@ -94,7 +95,8 @@ class CandidateReader:
         """Add the outages of either variation in an A/B test, and the metrics without those times."""
         if self.population.phase != "ab":
             return stats
-        outages, are_of_control = find_outages(self.population, self.candidate)
+        by_variation = find_outages(self.population, self.candidate)
+        outages = [*map(TimeSpan._make, merge_ranges([*by_variation.control, *by_variation.candidate]))]
         if not outages:
             return stats
 
@@ -102,11 +104,9 @@ class CandidateReader:
         metric_stats = dict(stats.metrics)
         for metric in self.population.history.contract.all_metrics:
             sampler, _ = reader._prepare_sampler(metric)
-            metric_stats[metric.name] = replace(
-                stats.metrics[metric.name], without_outages=sampler.pair(), has_only_control_failed=are_of_control
-            )
+            metric_stats[metric.name] = replace(stats.metrics[metric.name], without_outages=sampler.pair())
         times = [(to_datetime(span.since), to_datetime(span.until)) for span in outages]
-        return replace(stats, metrics=metric_stats, outages=times)
+        return replace(stats, metrics=metric_stats, outages=times, has_only_control_failed=not by_variation.candidate)
 
     def _with_recount(self, stats: CandidateStats) -> CandidateStats:
         """Add the doubted IDs of the compared units, and the results with these IDs overruled."""

@@ -4,16 +4,16 @@ from itertools import pairwise
 
 import numpy as np
 
+from contracts.metrics.intervals import ControlAndCandidate
 from readout.thresholds import OUTAGE_SHARE
-from sinks.committing.manifest import merge_ranges
 from unit_metrics.cohorts.periods import find_changes
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.traffic import SLOT
 from unit_metrics.kernel.spans import TimeSpan, is_during
 
 
-def find_outages(population: ExperimentPopulation, candidate: str) -> tuple[list[TimeSpan], bool]:
-    """Return the outages of control and of a candidate in the compared phase, and whether all are control's.
+def find_outages(population: ExperimentPopulation, candidate: str) -> ControlAndCandidate[list[TimeSpan]]:
+    """Return the outages of control and of a candidate in the compared phase.
 
     Each variation's traffic is divided into times with a constant failure rate. The rate of its median call is usual,
     so a variation that always fails a fifth of its calls has no outage.
@@ -25,8 +25,7 @@ def find_outages(population: ExperimentPopulation, candidate: str) -> tuple[list
     calls = np.array([traffic.by_slot(of_variation) for of_variation in rows])
     failed = np.array([traffic.by_slot(of_variation & traffic.is_unanswered) for of_variation in rows])
 
-    outages = []
-    are_of_control = True
+    outages = ControlAndCandidate[list[TimeSpan]]([], [])
     for own, other in ((0, 1), (1, 0)) if calls.any(axis=1).all() else ():
         slots = np.flatnonzero(calls[own])
         counts = np.array([failed[own], calls[own] - failed[own]])[:, slots]
@@ -38,6 +37,5 @@ def find_outages(population: ExperimentPopulation, candidate: str) -> tuple[list
         usual = np.quantile(rates[own], 0.5, weights=sizes[own], method="inverted_cdf")
         for number in np.flatnonzero(rates[own] > np.maximum(rates[other], usual) + OUTAGE_SHARE):
             times = traffic.slot_times[pieces[number]]
-            outages.append((int(times[0]), int(times[-1]) + SLOT))
-            are_of_control &= own == 0
-    return [*map(TimeSpan._make, merge_ranges(outages))], are_of_control
+            outages[own].append(TimeSpan(int(times[0]), int(times[-1]) + SLOT))
+    return outages
