@@ -11,7 +11,7 @@ from contracts.durations import DAY, SECOND, Instant
 from contracts.flags import Contract
 from contracts.metrics.windows import MetricWindow
 from contracts.wire.spellings import call_field
-from sinks.formats.arrays import Booleans, is_run_start
+from sinks.formats.arrays import Booleans, filter_array, is_run_start
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,
@@ -88,7 +88,7 @@ class CallRoles:
 
         Helper calls are left out. A final attempt counts even if it has failed.
         """
-        if len(self._last_attempts) == len(is_marked):  # each call is a request
+        if len(self._last_attempts) == len(is_marked) or not is_marked.any():  # each share is 0 or 1
             return is_marked.astype(float)
         shares = np.zeros(len(is_marked))
         marked = self._by_attempt.count_marked(self._is_served & is_marked[self.is_attempt])
@@ -213,8 +213,8 @@ def _count_return_days(entering: FirstExposures, until: Instant) -> npt.NDArray[
     """
     calls = entering.calls
     is_counted = (calls["scopes"] & 1 > 0) & (calls["time"] < until)
-    unit = calls.unit[is_counted]
-    time = calls["time"][is_counted]
+    unit = filter_array(calls.unit, is_counted)
+    time = filter_array(calls["time"], is_counted)
     is_first_call = is_run_start(unit)
     day = (time - time[is_first_call][np.cumsum(is_first_call) - 1]) // DAY
     counts = np.bincount(unit[is_run_start(day) & ~is_first_call], minlength=calls.unit_count)

@@ -115,7 +115,8 @@ class EventRanges:
 
     def sum(self, numbers: Floats) -> Floats:
         """Return the sum of a number of each event in each range."""
-        before = np.append(0, np.cumsum(numbers))
+        before = np.zeros(len(numbers) + 1)
+        np.cumsum(numbers, out=before[1:])
         return np.asarray(before.take(self.stop) - before.take(self.start))
 
     @cached_property

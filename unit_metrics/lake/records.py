@@ -44,6 +44,8 @@ class RecordIndex:
     """For each segment, which of its events are still open."""
     may_lack_keys: bool | None = None
     """Whether any event was stored in the lake formats 1 and 2, which had no checksums; None until that is known."""
+    open_events_have_ids: bool = False
+    """Whether a reader has seen an ID in every open event."""
 
 
 @dataclass(frozen=True)
@@ -169,9 +171,13 @@ class LakeRecords(LakeSource):
         }
 
         # Segments come first, because workers replace them soonest. A read of missing files then fails early.
+        have_ids = "event_id" in columns
         with translated_file_errors(self.location):
             for rows in combine_batches(self._open_events.read([*columns, "is_open"])):
+                have_ids = have_ids and not rows["event_id"].null_count
                 yield rows, "event_time"
+        self.index.open_events_have_ids |= have_ids
+
         for rows in combine_batches(self._read_table("events", by_kind)):
             yield rows, "window_start"
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):

@@ -2,13 +2,17 @@
 
 # ruff: noqa: S608 - our own SQL
 
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Final
+from functools import partial
+from itertools import chain
+from typing import Any, Final
 
 from readout.observed import RecordLosses
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.kernel.duplicates import COPY_KEY_SQL, PLAIN_CHECKSUM_SQL
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import UNIT_EVENT_KEY
 
 _IS_CHOSEN: Final = "event_id IS NULL AND event_time >= make_timestamptz($since)"
@@ -20,7 +24,7 @@ _CONTENT: Final = f"if({_IS_READ_OUTCOME}, hash(unit_id, {PLAIN_CHECKSUM_SQL}), 
 
 _WITH_FLAG: Final = f"""
     WITH records AS (
-        SELECT {_COLUMNS}, true AS is_open FROM source.open_events
+        SELECT {_COLUMNS}, true AS is_open FROM source.open_events WHERE NOT $open_events_have_ids
         UNION ALL
         SELECT {_COLUMNS}, false FROM events WHERE {_IS_READ_OUTCOME}
     ),
@@ -50,10 +54,15 @@ def with_equal_events(losses: RecordLosses, population: ExperimentPopulation, en
     names = sorted({metric.event for metric in contract.plain_metrics if metric.event})
     chosen = {"names": names, "since": entered.since}
 
-    counts = population.reader.query(_WITH_FLAG, chosen | {"flag_key": contract.flag_key})
+    counts = [*chain(*population.reader.map(partial(_count_with_flag, chosen | {"flag_key": contract.flag_key})))]
     if names and any(file.table == "unit_events" for file in population.reader.whole.snapshot.files):
         counts += population.reader.undivided.query(_WITHOUT_FLAG, chosen)
 
     dropped = sum(count for count, _ in counts)
     counted = sum(count for _, count in counts)
     return replace(losses, equal_events=dropped, counted_equal_events=counted)
+
+
+def _count_with_flag(parameters: Mapping[str, object], records: LakeRecords) -> list[tuple[Any, ...]]:
+    known = {"open_events_have_ids": records.index.open_events_have_ids}  # if so, that saves a scan of them
+    return [*records.connection.execute(_WITH_FLAG, {**parameters, **known}).fetchall()]
