@@ -333,13 +333,16 @@ class _Analysis:
     def excuse_outage(self, verdict: MetricVerdict) -> MetricVerdict | None:
         """Return a good verdict if only control's outage prevents it. This is the reverse of `_check_robustness`.
 
-        Failed requests are cheap and fast, so an outage must not make control the harder one to match.
+        Failed requests are cheap and fast, so an outage must not make control the harder one to match. But it
+        excuses no harm that the candidate did meanwhile: all of the candidate's traffic must match the healthy control.
         """
         is_held_by_interval = verdict.cause == "interval" and verdict.name not in GOOD_VERDICTS
         if not (is_held_by_interval and self.context.has_only_control_failed and self.stats.without_outages):
             return None
         healthy = replace(self, pair=self.stats.without_outages).judge()
-        return healthy._replace(cause="outage") if healthy.name in GOOD_VERDICTS else None
+        all_traffic = self.stats.without_outages._replace(candidate=self.pair.candidate)
+        findings = (healthy.name, compare(all_traffic, self.metric, self.criteria).finding)
+        return healthy._replace(cause="outage") if all(name in GOOD_VERDICTS for name in findings) else None
 
     def _interval_verdict(self) -> MetricVerdict:
         """Use the interval's finding as the verdict.

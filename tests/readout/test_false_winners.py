@@ -56,6 +56,18 @@ def test_the_cheap_requests_of_an_outage_decide_nothing(tmp_path, failing, price
     assert ("leave out control's outage" in " ".join(footnotes(result))) == is_good
 
 
+@pytest.mark.parametrize(("price", "verdict", "proposal"), [(3, "worse", "pause"), (1, "as_good", "expand")])
+def test_an_outage_of_control_excuses_no_harm_of_the_candidate(tmp_path, price, verdict, proposal):
+    play = Play(tmp_path)
+    for day, unit, variation in play.units(0, 14, 3_000):
+        is_candidate = variation == "candidate"
+        fails = not is_candidate and 1 <= day < 4
+        cost = 0.01 if fails else price if 1 <= day < 4 else 1
+        play.call(day, unit, variation, 0.6 + 0.2 * is_candidate, cost, ran={"failed": fails})
+    result = play.read()
+    assert (row(result, "cost").verdict, result.proposal) == (verdict, proposal), said(result)
+
+
 @pytest.mark.nightly(except_for=["account_id-60-True"])
 @pytest.mark.parametrize(
     ("attribute", "values", "follows_variation"),
