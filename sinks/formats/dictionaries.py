@@ -5,6 +5,9 @@ rows that are in other files, or were forgotten.
 """
 
 from collections import defaultdict
+from functools import reduce
+from itertools import groupby
+from operator import attrgetter
 
 import numpy as np
 import pyarrow as pa
@@ -14,14 +17,12 @@ from sinks.formats.arrays import Booleans, list_offsets, map_entries
 
 
 def without_unused_entries(rows: pa.Table) -> pa.Table:
-    """Return the rows without the texts of `UnusedEntries` in their dictionaries, also in the keys of maps."""
-    unused = UnusedEntries()
-    unused.add(rows)
-    for name in {name for name, _ in unused.texts()}:
-        field = rows.field(name)
-        # Chunks that share a dictionary are written faster.
-        compacted = pa.chunked_array([*map(_compact, rows[name].chunks)], field.type).unify_dictionaries()
-        rows = rows.set_column(rows.column_names.index(name), field, compacted)
+    """Return the rows with only the texts that they use in their dictionaries, also in the keys of maps."""
+    for index, (field, column) in enumerate(zip(rows.schema, rows.columns, strict=True)):
+        if _has_dictionary(field.type) and not _uses_all_entries([*map(_coded, column.chunks)]):
+            # Chunks that share a dictionary are written faster.
+            compacted = pa.chunked_array([*map(_compact, column.chunks)], field.type).unify_dictionaries()
+            rows = rows.set_column(index, field, compacted)
     return rows
 
 
@@ -60,12 +61,20 @@ def _coded(chunk: pa.Array) -> pa.DictionaryArray:
     return map_entries(chunk)[0] if pa.types.is_map(chunk.type) else chunk
 
 
+def _uses_all_entries(chunks: list[pa.DictionaryArray]) -> bool:
+    """Neighbours with the same dictionary use it together. Hashing the texts would be slow for a large dictionary."""
+    runs = (run for _, run in groupby(chunks, attrgetter("dictionary")))
+    return all(reduce(np.logical_or, map(_is_used, run)).all() for run in runs)
+
+
 def _is_used(coded: pa.DictionaryArray) -> Booleans:
     is_used = np.zeros(len(coded.dictionary), np.bool_)
+    # The empty text begins each dictionary of a segment, and reveals nothing.
+    is_used[:1] = coded.dictionary[:1].to_pylist() == [""]
     if len(is_used) <= 1:
-        return np.full(len(is_used), coded.null_count < len(coded))
+        is_used |= coded.null_count < len(coded)
+        return is_used
 
-    is_used[0] = coded.dictionary[0].as_py() == ""  # it begins each dictionary of a segment, and reveals nothing
     codes = coded.indices.drop_null().to_numpy()
     is_used[codes[::64]] = True  # most dictionaries are small, so a sample has all their entries
     if not is_used.all():

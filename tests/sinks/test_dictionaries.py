@@ -40,3 +40,15 @@ def test_rows_are_not_copied_for_the_empty_text_or_a_text_of_another_chunk():
     rows = pa.table({"texts": pa.array(["", "a", "b"]).dictionary_encode()})
     chunked = pa.concat_tables([rows[1:2], rows[2:]])
     assert without_unused_entries(chunked) is chunked
+
+
+def test_chunks_with_different_dictionaries_do_not_use_each_others_entries():
+    first, second = (pa.array(texts).dictionary_encode() for texts in (["a", "forgotten"], ["a", "b"]))
+    rows = pa.table({"texts": pa.chunked_array([first[:1], second[1:]])})
+    assert unused(rows) == [("texts", "forgotten")]
+    assert unused(without_unused_entries(rows)) == []
+
+
+def test_a_column_of_nulls_is_not_copied_for_the_empty_text():
+    rows = pa.table({"texts": pa.array(["", None]).dictionary_encode()})[1:]
+    assert without_unused_entries(rows) is rows
