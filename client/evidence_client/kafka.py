@@ -307,6 +307,7 @@ class SenderLoop:
         self._round = 0  # counts the calls of `_run_once`
         self._in_flight: OrderedDict[int, int] = OrderedDict()  # by round: how many events have no delivery report yet
         self._stalled_at: float | None = None  # since when later events overtake the oldest
+        self._acknowledged_round = 0  # the last round with an acknowledged event; it has overtaken earlier rounds
         self._purged: list[tuple[int, Message]] = []  # events that the producer has given back, with their times
         self._has_answers = False  # whether a broker has accepted or refused any event of this producer
         self._refused_logins: tuple[float, float] | None = None  # the first and the last time of a series
@@ -357,7 +358,7 @@ class SenderLoop:
         """Keep the events of a stuck partition from blocking all topics, once later events have long overtaken them.
 
         The queue then accepts new events into a reserve. When half of that is used, it drops its oldest events down to
-        its limits. So it never loses more events than a full queue would have refused.
+        its limits, but only those that were overtaken: the others wait for a slow broker, and will get through.
         """
         stalled_at = self._stalled_at
         is_stuck = stalled_at is not None and time.monotonic() - stalled_at >= STUCK_S
@@ -365,10 +366,15 @@ class SenderLoop:
         if not is_stuck or self._ledger.fill < 1 + RESERVE / 2:
             return
 
+        overtaken = sum(count for its_round, count in self._in_flight.items() if its_round < self._acknowledged_round)
+        if not overtaken:
+            return
+
         unsent = deque(self._take_back())
-        self._stalled_at = stalled_at  # the reports of the purge have cleared it
-        while unsent and self._ledger.fill > 1:
+        while unsent and overtaken and self._ledger.fill > 1:
             self._drop([unsent.popleft()], "queue_full", "a partition has stopped accepting events; check its leader")
+            overtaken -= 1
+        self._stalled_at = stalled_at if overtaken else None  # the reports of the purge have cleared it
         self._queue.extendleft(reversed(unsent))
 
     def _sleep(self, seconds: float) -> None:
@@ -442,6 +448,7 @@ class SenderLoop:
         self._has_answers = True
         if error is None:
             self._refused_logins = None
+            self._acknowledged_round = max(self._acknowledged_round, its_round)
             self._ledger.acknowledge(size)
         else:
             reason = REASONS.get(error.code(), "delivery_failed")

@@ -233,6 +233,22 @@ def test_a_short_overflow_loses_no_more_events_than_do_not_fit(monkeypatch, over
 
 
 @pytest.mark.slow
+def test_a_burst_beside_a_stuck_partition_loses_no_queued_event_of_the_others(monkeypatch) -> None:
+    monkeypatch.setattr("evidence_client.kafka.STUCK_S", 0)
+    with mock_brokers(["exposures", "outcomes"], [], 50, without_leader=["exposures"]) as bootstrap:
+        publisher = KafkaPublisher({"bootstrap.servers": bootstrap}, max_messages=200)
+        assert publisher.publish(Message("exposure", b"stuck", b"{}"))
+        for number in range(3):
+            assert publisher.publish(message(number))
+            until(lambda: publisher.counts().queued == 1)
+
+        for number in range(3, 1_000):
+            until(partial(publisher.publish, message(number)))
+        assert publisher.close(30) == 0
+        assert publisher.counts().acknowledged == 1_000
+
+
+@pytest.mark.slow
 def test_a_full_queue_keeps_its_events_while_a_slow_broker_accepts_them(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("evidence_client.kafka.STUCK_S", 0)
     with mock_brokers(["outcomes"], [], 50) as bootstrap:
