@@ -17,7 +17,11 @@ from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded
 from unit_metrics.kernel.requests import Requests
 
 EVENTS_PER_PART: Final = 1_000_000
-"""Assembling requests takes 300 bytes per event. So a flag with more events is read a few partitions at a time."""
+"""Assembling requests takes 300 bytes per event. So a flag with more events is read a few partitions at a time.
+
+Each part recognises flag evaluations and aliases of models on its own. It may miss them for a variation whose planned
+model has answered only a handful of requests in the hour.
+"""
 
 
 class LastHour:
