@@ -40,13 +40,15 @@ class Request:
     reports_fallback: bool = False
     has_planned_answer: bool = False
     ends_on_other_model: bool = False
+    has_answer_of_other_variation: bool = False
     latency: float | None = None
     cost: float | None = None
     reports_faults: bool = False
 
     @property
     def fallback(self):
-        return self.reports_fallback or (self.ends_on_other_model and not self.has_planned_answer)
+        has_other_answer = self.ends_on_other_model or self.has_answer_of_other_variation
+        return self.reports_fallback or (has_other_answer and not self.has_planned_answer)
 
     @property
     def unanswered(self):
@@ -172,6 +174,7 @@ class DrawnRequests:
         request.reports_fallback |= "fallbackUsed" in fields
         request.has_planned_answer |= is_answer and "modelRoute" not in fields and not is_withheld
         request.ends_on_other_model = is_answer and "modelRoute" in fields
+        request.has_answer_of_other_variation |= is_answer and fields.get("modelRoute") == MODELS["third"]
         self._events.append(("exposures", request.start, request.unit, request.variation, fields))
 
     def _measure(self, request, seconds, event_id):
