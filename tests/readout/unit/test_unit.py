@@ -242,7 +242,8 @@ def test_a_unit_id_is_escaped(lake: Path, monkeypatch: pytest.MonkeyPatch, capsy
     assert capsys.readouterr().out.startswith(r"<b>'\x1b[1m\u202e  route")
     shown = unit_page(read_unit_path(lake, HOSTILE))
     assert "Counts in the readout as control" in shown
-    assert "<b>&lt;b&gt;&#39;" in shown
+    assert r"<b>&#34;&lt;b&gt;&#39;\x1b[1m\u202e&#34;</b>" in shown
+    assert "\u202e" not in shown
 
 
 @pytest.mark.slow
