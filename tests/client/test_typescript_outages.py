@@ -14,7 +14,8 @@ from tests.support import ROOT
 from tests.support.client.topics import Topics
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+# The first test with Confluent's library compiles it, which takes five minutes on busy cores.
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 CONFLUENT = "@confluentinc/kafka-javascript"
 
