@@ -192,10 +192,8 @@ function beginsCall(item: Json, reply: Reply): boolean {
 }
 
 function followStream(stream: Json, request: Request, role: Role, beganAt?: number): void {
-  const method = stream.iterator ? "iterator" : Symbol.asyncIterator; // `tee` calls only the private `iterator`
-  const iterate = stream[method].bind(stream);
-  const chunks = { [Symbol.asyncIterator]: () => awaitingModel(iterate(), request) };
-  stream[method] = async function* () {
+  async function* follow(iterate: () => AsyncIterator<unknown>) {
+    const chunks = { [Symbol.asyncIterator]: () => awaitingModel(iterate(), request) };
     let hasReaderLeft = true;
     try {
       for await (const chunk of chunks) {
@@ -212,7 +210,18 @@ function followStream(stream: Json, request: Request, role: Role, beganAt?: numb
       if (hasReaderLeft) reader.leave();
       reader.release();
     }
-  };
+  }
+
+  // In some SDKs, `tee` calls only the private `iterator`. Either method may call the other, so follow the outer one.
+  let outerMethod: string | symbol | undefined;
+  for (const method of [Symbol.asyncIterator, "iterator"]) {
+    const iterate = stream[method]?.bind(stream);
+    if (!iterate) continue;
+    stream[method] = () => {
+      outerMethod ??= method;
+      return method === outerMethod ? follow(iterate) : iterate();
+    };
+  }
   const reader = new ChunkReader(request, role, beganAt); // last, so that a frozen stream does not hold the request
 }
 

@@ -53,8 +53,11 @@ function service({ toolCalls = 0, output = [] as object[], runningUsage = false 
   const published = new MemoryPublisher();
   const evidence = new Evidence(published);
   const options = { baseURL: "http://127.0.0.1", apiKey: "dummy", fetch };
-  const wrapped = (api: "chat" | "responses" = "chat") =>
-    wrapLanguageModel({ model: createOpenAI(options)[api]("gpt-4.1"), middleware: evidence.middleware() });
+  const wrapped = (api: "chat" | "responses" = "chat") => {
+    const provider = createOpenAI(options);
+    const model = api === "chat" ? provider.chat("gpt-4.1") : provider.responses("gpt-4.1");
+    return wrapLanguageModel({ model, middleware: evidence.middleware() });
+  };
   /** Runs the handler, and compares the outcome with the account. `fees` are NaN if the cost must be absent. */
   async function assertBilled(calls: number, handler: (run: Run) => Promise<unknown>, fees = 0) {
     await evidence.run(assignment, handler);
