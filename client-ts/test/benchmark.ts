@@ -60,7 +60,6 @@ const withoutRun = {
 };
 console.log("without the client, µs:", await measure(withoutRun));
 
-// Before Node.js 24, the first use of an AsyncLocalStorage slows all promises of the process.
 const evidence = new Evidence(kafkaPublisher({ send: async () => {} }));
 const model = wrapLanguageModel({ model: plain, middleware: evidence.middleware() });
 const inRun = {

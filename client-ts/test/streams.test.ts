@@ -89,6 +89,32 @@ for (const sdk of ["ai", "openai", "openai's helper"]) {
   }
 }
 
+test("a stream that is split with tee is measured once", async () => {
+  const { evidence, completions, recorded } = service(["stop"]);
+  const stream = await evidence.run(assignment, (run) =>
+    run.answered(completions.create({ ...question, stream: true })),
+  );
+  await Promise.all(stream.tee().map((branch) => drain(branch)));
+  assert.deepEqual(await recorded(), ["answered", 10]);
+});
+
+for (const method of ["iterator", Symbol.asyncIterator] as const) {
+  test(`a stream with a private iterator is measured once through ${String(method)}`, async () => {
+    const { evidence, recorded } = service([]);
+    const choices = [{ message: { content: "Your" }, finish_reason: "stop" }];
+    const stream = {
+      async *iterator() {
+        yield { choices, usage: { prompt_tokens: 10, completion_tokens: 1 } };
+      },
+      [Symbol.asyncIterator]() {
+        return this.iterator();
+      },
+    };
+    await drain(evidence.run(assignment, (run) => run.answered(stream))[method]());
+    assert.deepEqual(await recorded(), ["answered", 10]);
+  });
+}
+
 const RETURNED: Record<string, (agent: AsyncGenerator<string>) => AsyncIterable<unknown> | Response> = {
   generator: (agent) => agent,
   "Node.js stream": (agent) => Readable.from(agent),
