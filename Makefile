@@ -1,6 +1,8 @@
 # `make` lists the recipes. Everything runs from .venv in this checkout, which `make venv` builds from the locks.
 
-PYTHON ?= $(shell command -v python3.11 || command -v python3)
+# The flagd provider, which examples and tests use, needs cachebox 5, and that has no build for Python 3.15.
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON ?= $(shell command -v python$(PYTHON_VERSION) || command -v python3)
 NEWEST_PYTHON ?= 3.15
 BIN := .venv/bin
 # uv installs in a tenth of the time of pip; behind a mirror, name it in UV_DEFAULT_INDEX
@@ -10,7 +12,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 # Four processes on two cores, because many slow tests wait for a broker.
 IN_PARALLEL := -n 4 $(BY_FILE)
 BUILD_WHEEL := $(BIN)/uv build --quiet --wheel --no-build-isolation --python $(BIN)/python
-COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header
+COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-version $(PYTHON_VERSION) --generate-hashes --no-emit-index-url --no-header
 SHARED_WITH_MUTMUT := coverage pluggy pytest pyyaml rich typing-extensions
 
 # Images often set this; without compiled files each start of a command takes three times as long.
@@ -145,7 +147,7 @@ broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
 
 lock: venv ## regenerate the locks from pyproject.toml
 	$(COMPILE) --upgrade --all-extras pyproject.toml client/pyproject.toml --output-file requirements-dev.txt
-	$(COMPILE) --constraint requirements-dev.txt --extra cloud --extra dask --extra delta --extra msk --extra notify --extra readout --extra registry pyproject.toml --output-file requirements.txt
+	$(COMPILE) --constraint requirements-dev.txt --extra cloud --extra dask --extra delta --extra msk --extra notify --extra registry pyproject.toml --output-file requirements.txt
 	printf 'hatchling\nuv\n' | $(COMPILE) --constraint requirements-dev.txt - --output-file requirements-build.txt
 	echo zensical | $(COMPILE) --upgrade - --output-file requirements-site.txt
 	echo mutmut | $(COMPILE) --upgrade $(addprefix --no-emit-package ,$(SHARED_WITH_MUTMUT)) - --output-file requirements-mutants.txt
@@ -161,7 +163,7 @@ release: venv ## make release VERSION=1.2.3: set the version, record the interfa
 	$(BIN)/python -m tests.stored_lakes $(VERSION)
 	$(MAKE) try-dist
 
-dist: venv ## build both wheels and the npm package in dist/; needs Node.js 22
+dist: venv ## build both wheels and the npm package in dist/; needs Node.js 26
 	rm -rf dist client-ts/dist
 	$(BUILD_WHEEL) --out-dir dist .
 	$(BUILD_WHEEL) --out-dir dist client

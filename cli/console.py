@@ -113,7 +113,7 @@ def write_output_file(file: Path, text: str) -> None:
         raise SettingsError(f"cannot write {file}: {error.strerror}; name another file") from None
 
 
-def print_table(table: "RenderableType") -> None:
+def print_table(table: RenderableType) -> None:
     """Print a table; if stdout is not a terminal, its lines are as long as they need to be."""
     from rich.console import Console  # noqa: PLC0415 - takes 40 ms
 

@@ -72,7 +72,7 @@ def tables(
         raise typer.Exit(ExitCode.PARTLY)
 
 
-def _keep_exporting(settings: Settings, table_export: "TableExport", interval: Duration) -> None:
+def _keep_exporting(settings: Settings, table_export: TableExport, interval: Duration) -> None:
     from export.metrics import monitor_of  # noqa: PLC0415
     from export.process import PORT, ExportProcess  # noqa: PLC0415
 
@@ -88,7 +88,7 @@ def _keep_exporting(settings: Settings, table_export: "TableExport", interval: D
         os._exit(ExitCode.FINE)
 
 
-def _describe_tables(exported: "ExportedTables") -> str:
+def _describe_tables(exported: ExportedTables) -> str:
     width = max(len(f"{count:,}") for count in exported.rows.values())
     lines = [f"{count:>{width},} rows  {safe_text(exported.directory)}/{name}" for name, count in exported.rows.items()]
     if exported.complete_through:

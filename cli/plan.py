@@ -74,7 +74,7 @@ def plan(
         print_table(_render(result, contract))
 
 
-def _load_flag(flag: str) -> "tuple[Contract, PlanningInputs]":
+def _load_flag(flag: str) -> tuple[Contract, PlanningInputs]:
     """Return the flag's contract, from its file or else from the lake, and the test's statistics so far."""
     from readout.decide.plan import PlanningInputs, planning_inputs  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415 - loads DuckDB
@@ -135,7 +135,7 @@ def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, Sum
     raise SettingsError(f"--baseline {text[:64]}: {metric.name} is a {metric.kind}; it needs {need}")
 
 
-def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
+def _render(result: SampleSizePlan, contract: Contract) -> RenderableType:
     from rich.console import Group  # noqa: PLC0415 - takes 40 ms
     from rich.text import Text  # noqa: PLC0415
 
@@ -183,7 +183,7 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
     return Group(head, table, Text("\n" + "\n".join(lines)))
 
 
-def _describe_duration(result: "SampleSizePlan", contract: Contract) -> list[str]:
+def _describe_duration(result: SampleSizePlan, contract: Contract) -> list[str]:
     """Say how long a release plan takes with its canary, and whether its test is long enough."""
     if contract.plan is None or result.canary_days is None or result.total_days is None:
         return []
@@ -196,7 +196,7 @@ def _describe_duration(result: "SampleSizePlan", contract: Contract) -> list[str
     return lines
 
 
-def _describe_bottleneck(bottleneck: "Bottleneck") -> list[str]:
+def _describe_bottleneck(bottleneck: Bottleneck) -> list[str]:
     from readout.format import label, plain  # noqa: PLC0415 - loads NumPy
 
     name = f"The guardrail {plain(bottleneck.name)}" if bottleneck.role == "guardrail" else label(bottleneck.name)
@@ -206,13 +206,13 @@ def _describe_bottleneck(bottleneck: "Bottleneck") -> list[str]:
     return [line, bottleneck.remedy] if bottleneck.remedy else [line]
 
 
-def _format_value(value: float | None, metric: "PlannedMetric", unit: str | None) -> str:
+def _format_value(value: float | None, metric: PlannedMetric, unit: str | None) -> str:
     """Return a value of a metric with its unit of measurement."""
     text = amount(value, "proportion" if metric.is_share else metric.kind)
     return text if value is None or metric.is_share else in_unit(text, unit)
 
 
-def _format_difference(change: float | None, metric: "PlannedMetric", unit: str | None) -> str:
+def _format_difference(change: float | None, metric: PlannedMetric, unit: str | None) -> str:
     """Return a change in points or per cent, or else in the metric's own unit."""
     if metric.change.is_relative:
         return amount(change, "relative")

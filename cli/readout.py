@@ -73,7 +73,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
         console.print(render_readout(result, console.width, trace_url), crop=False)
 
 
-def _read_lake(flag: str, experiment: str | None, max_age: Duration) -> "ObservedRelease":
+def _read_lake(flag: str, experiment: str | None, max_age: Duration) -> ObservedRelease:
     """Read all records, or only the present if a stored comparison is at most `max_age` old."""
     from operations.readout_jobs.local_flag import local_flag_file  # noqa: PLC0415
     from operations.readout_jobs.reuse import find_comparison  # noqa: PLC0415
@@ -109,7 +109,7 @@ def _read_lake(flag: str, experiment: str | None, max_age: Duration) -> "Observe
     return replace(observed, notes=[local.note, *observed.notes]) if local.note else observed
 
 
-def _read_saved(flag: str, file: Path) -> "ObservedRelease":
+def _read_saved(flag: str, file: Path) -> ObservedRelease:
     from readout.observe.lake import observe_checkpoints  # noqa: PLC0415
     from readout.observe.saved import SavedCheckpoints, read_saved  # noqa: PLC0415
 

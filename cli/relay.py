@@ -183,7 +183,7 @@ def _preview(settings: Settings, count: int, topics: list[str], *, as_json: bool
         raise typer.Exit(ExitCode.WRONG)
 
 
-def _event_lines(trial: "SourceTrial") -> Iterator[str]:
+def _event_lines(trial: SourceTrial) -> Iterator[str]:
     yield f"{trial.topic}: the newest {count_of(len(trial.records), 'record')}, read by {trial.file}"
     fates = Counter[tuple[str, str]]()
     for record in trial.records:
@@ -207,7 +207,7 @@ def _event_lines(trial: "SourceTrial") -> Iterator[str]:
         yield f"! {warning}"
 
 
-def _path_lines(trial: "SourceTrial") -> Iterator[str]:
+def _path_lines(trial: SourceTrial) -> Iterator[str]:
     yield f"{trial.topic} has no source file. Its newest {count_of(len(trial.records), 'record')}, in {trial.format}:"
     rows = [("path", "type", "records")]
     rows += [(safe_text(field.path), " or ".join(field.types), f"{field.records:,}") for field in trial.paths]

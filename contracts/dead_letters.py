@@ -162,7 +162,7 @@ def read_problems(details: str) -> list[ValidationProblem]:
     """Parse the `details` of a refusal. Return an empty list if they are not in the worker's format."""
     try:
         return msgspec.json.decode(details, type=list[ValidationProblem])
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return []
 
 
@@ -197,7 +197,7 @@ def named_position(headers: Iterable[Header]) -> Position | None:
         partition = _parse_int(texts[_SHARED_HEADERS["partition"]], 2**31)
         offset = _parse_int(texts[_OFFSET_HEADER], 2**63)
         return generation, str(texts[_SHARED_HEADERS["topic"]], "utf-8"), partition, offset
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None
 
 
@@ -232,7 +232,7 @@ class DeadLetter(msgspec.Struct, frozen=True, gc=False):
     is_from_lake: bool = False  # rebuilt from a row, without the times, worker and headers of its rejection
 
     @staticmethod
-    def from_record(key: bytes | None, value: bytes | None, headers: Headers) -> "DeadLetter | None":
+    def from_record(key: bytes | None, value: bytes | None, headers: Headers) -> DeadLetter | None:
         """Read a record of a dead-letter topic; None if this software did not write it."""
         texts: dict[str, Any] = dict(headers)
         try:
@@ -242,7 +242,7 @@ class DeadLetter(msgspec.Struct, frozen=True, gc=False):
             cut = None
             if _TRUNCATED_HEADER in texts:
                 cut = int(texts[_SIZE_HEADER]), str(texts[_DIGEST_HEADER], "ascii")
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return None
 
         own_headers = () if _USUAL_HEADERS.issuperset(texts) else tuple(strip_dlq_headers(headers))
@@ -296,7 +296,7 @@ class DeadLetter(msgspec.Struct, frozen=True, gc=False):
             headers += [(_TRUNCATED_HEADER, b"true"), (_SIZE_HEADER, b"%d" % size), (_DIGEST_HEADER, digest.encode())]
         return headers
 
-    def truncate(self, limit: int) -> "DeadLetter":
+    def truncate(self, limit: int) -> DeadLetter:
         """Return the dead letter with at most `limit` bytes of the value, and the size and SHA-256 of the whole value.
 
         A longer key is cut, too, and the record's own headers are left out if they are longer in total.

@@ -1,14 +1,14 @@
 """The types of times, and durations as people write them: `90s`, `1h30m`, `7d`, or ISO 8601 such as `PT10M`."""
 
 import re
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from pydantic import BeforeValidator, WithJsonSchema
 
-Instant: TypeAlias = int
+Instant = int
 """A point in time, in microseconds since the Unix epoch. The monotonic clock, `mono`, has its own epoch."""
 
-Duration: TypeAlias = int
+Duration = int
 """A length of time, in microseconds."""
 
 SECOND: Final = 1_000_000

@@ -104,7 +104,7 @@ class Route:
     settings: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     @classmethod
-    def reported(cls, model: str | None, prompt: str | None, retrieval: str | None, settings: str | None) -> "Route":
+    def reported(cls, model: str | None, prompt: str | None, retrieval: str | None, settings: str | None) -> Route:
         """Return the route that an exposure ran, given its `ROUTE_COLUMNS`."""
         return cls(model, prompt, retrieval, settings=read_settings(settings))
 
@@ -114,13 +114,13 @@ class Route:
         dimensions = {name: getattr(self, name) for name in ROUTE_DIMENSIONS if getattr(self, name) is not None}
         return dimensions | {f"settings.{name}": value for name, value in self.settings.items()}
 
-    def differences(self, other: "Route") -> list[str]:
+    def differences(self, other: Route) -> list[str]:
         """Return the `parts` that differ between the routes, including parts that only one route specifies."""
         parts = self.parts
         other_parts = other.parts
         return [part for part in parts | other_parts if parts.get(part) != other_parts.get(part)]
 
-    def conflicts(self, other: "Route") -> dict[str, tuple[str, str]]:
+    def conflicts(self, other: Route) -> dict[str, tuple[str, str]]:
         """Return the `parts` that both routes specify with different values, each with both values."""
         other_parts = other.parts
         return {
@@ -129,7 +129,7 @@ class Route:
             if other_parts.get(part, value) != value
         }
 
-    def with_values_of(self, other: "Route") -> "Route":
+    def with_values_of(self, other: Route) -> Route:
         """Return a copy of this route that takes the value of `other` wherever the two routes conflict."""
         conflicts = self.conflicts(other)
         dimensions = {name: getattr(other, name) for name in ROUTE_DIMENSIONS if name in conflicts}
@@ -270,7 +270,7 @@ class Metric:
         return self.after_us or -ALLOWED_EARLINESS
 
     @property
-    def parts(self) -> "tuple[Metric, ...]":
+    def parts(self) -> tuple[Metric, ...]:
         """Only the metric itself, so that callers can treat metrics and ratios alike."""
         return (self,)
 

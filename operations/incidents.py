@@ -41,5 +41,5 @@ class IncidentReader:
             if not variations and (contracts := stored_contracts(self._storage, manifests, incident.flag_key)):
                 variations = [*contracts[-1].candidates]
             return RecentTraffic(self._storage, manifests, incident.flag_key, now).has_exposure(variations, since)
-        except (DamagedFile, FileNotFoundError):  # a damaged lake must not hide the incidents
+        except DamagedFile, FileNotFoundError:  # a damaged lake must not hide the incidents
             return False

@@ -3,13 +3,11 @@
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Final, TypeVar
+from typing import Final
 
 from contracts.errors import StorageUnavailable
 
 TIMEOUT_S: Final = 4.0
-
-_T = TypeVar("_T")
 
 
 class CallDeadline:
@@ -18,9 +16,9 @@ class CallDeadline:
     def __init__(self) -> None:
         self._thread: threading.Thread | None = None
 
-    def call(self, request: Callable[[], _T]) -> _T:
+    def call[T](self, request: Callable[[], T]) -> T:
         """Return the result of a request to the lake, or raise its error; StorageUnavailable if it takes too long."""
-        result = Future[_T]()
+        result = Future[T]()
 
         def run() -> None:
             try:

@@ -125,7 +125,7 @@ def _join_open_events(
     storage = open_storage(lake.location)
 
     def open_all(files: Sequence[StoredFile], schema: pa.Schema = SEGMENT) -> list[SegmentReader]:
-        sources = [*map(open_segment, files, parallel_map(storage.source, files))]
+        sources = [*map(open_segment, files, parallel_map(storage.source, files), strict=True)]
         return sources if unit_id is None else _only_unit(sources, unit_id, schema)
 
     # An analyst's machine may not have the workers' settings.

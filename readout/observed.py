@@ -89,7 +89,7 @@ class MetricSample:
     """
     identified: tuple[int, int] = (0, 0)
     """For a metric per customer: the number of assigned units that name a customer, and of all assigned units."""
-    parts: Sequence["MetricSample"] = ()
+    parts: Sequence[MetricSample] = ()
     """The numerator and the denominator of a ratio, per unit."""
     effective_calls: float = 0.0
     """For a quantile of calls: the effective sample size, given that a unit's calls are correlated."""

@@ -4,7 +4,8 @@ The field names are those of the JSON. Fields may be added, but never renamed or
 """
 
 from collections.abc import Mapping, Sequence
-from datetime import date, datetime
+from datetime import date as Date  # noqa: N812 - a field named `date` would hide it
+from datetime import datetime
 from typing import Final, Literal
 
 from msgspec import Struct, field
@@ -143,7 +144,7 @@ class DecisionDetails(Struct, frozen=True):
     """Who decides, until when, and how to stop."""
 
     owner: str | None
-    date: date | None
+    date: Date | None
     stop: str | None
     scoped: str | None = None
     """The flag file's instructions for rolling back a single segment."""

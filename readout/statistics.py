@@ -163,7 +163,7 @@ class ConfidenceInterval:
     low: float
     high: float
 
-    def towards(self, goal: str) -> "ConfidenceInterval":
+    def towards(self, goal: str) -> ConfidenceInterval:
         """Return the interval as an improvement, whose `low` is the worst case."""
         return self if goal == "increase" else ConfidenceInterval(-self.estimate, -self.high, -self.low)
 

@@ -23,6 +23,7 @@ from urllib.parse import quote, urlencode
 from urllib.request import Request, urlopen
 
 from contracts.errors import KafkaUnavailable, LoginRefused, SettingsError
+from runtime.tls import tls_context
 from sinks.extras import install_hint
 
 log = logging.getLogger(__name__)
@@ -162,10 +163,11 @@ def _from_provider(source: TokenSource) -> AccessToken:
     kind = KafkaUnavailable
     try:
         request = Request(url, urlencode(grant).encode(), login)  # noqa: S310 - the settings check it
-        with urlopen(request, timeout=TOKEN_TIMEOUT_S) as answer:  # noqa: S310
+        with urlopen(request, timeout=TOKEN_TIMEOUT_S, context=tls_context()) as answer:  # noqa: S310
             return _parse_token(answer.read().decode())
     except HTTPError as error:
-        cause = f"it answers {error.code}: {_refusal_reason(error.read())}"
+        with error:
+            cause = f"it answers {error.code}: {_refusal_reason(error.read())}"
         if error.code in {HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED}:  # OAuth's answers to a wrong secret
             kind = LoginRefused
     except (OSError, HTTPException, ValueError) as error:
@@ -194,7 +196,7 @@ def _expiry(token: str) -> float:
     try:
         body = token.split(".")[1]
         return float(json.loads(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)))["exp"])
-    except (IndexError, KeyError, TypeError, ValueError, binascii.Error):
+    except IndexError, KeyError, TypeError, ValueError, binascii.Error:
         return time.time() + UNKNOWN_LIFE_S
 
 
@@ -202,7 +204,7 @@ def _refusal_reason(body: bytes) -> str:
     try:
         answer = json.loads(body)
         return _last_line(str(answer.get("error_description") or answer["error"]))
-    except (AttributeError, KeyError, ValueError):
+    except AttributeError, KeyError, ValueError:
         return "no reason given"
 
 

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -14,7 +14,6 @@ from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
 
-_State = TypeVar("_State")
 
 _LOG_EVERY: Final = 60
 """A lasting failure is logged once in this many attempts: every 20 minutes for a window rule."""
@@ -64,7 +63,7 @@ class Failures:
             log.log(logging.ERROR if is_bug else logging.WARNING, "%s", problem, exc_info=error if is_bug else None)
 
 
-def read_state(storage: Storage, name: str, kind: type[_State], consequence: str) -> _State | None:
+def read_state[State](storage: Storage, name: str, kind: type[State], consequence: str) -> State | None:
     """Return what a JSON file has; None if it is missing or damaged. Damage is logged with its consequence."""
     try:
         return msgspec.json.decode(storage.read(name), type=kind)

@@ -73,7 +73,7 @@ class UnitShortage:
         return f"needs {units} in {duration(self.span)}, and there were {seen} at most. {self.advice.text}"
 
 
-def unnoticed_time(requests_by_minute: Integers) -> Duration | None:
+def unnoticed_time(requests_by_minute: Integers | Floats) -> Duration | None:
     """Return how long a variation could fail all requests before a rule fires, in µs; None if that is within 5 minutes.
 
     It is the median wait for 40 requests, from a minute with traffic: 20 minutes at two requests per minute. Bursts
@@ -126,7 +126,7 @@ class _Counts(NamedTuple):
     """The count in each minute with events and a whole window of traffic before it. Harm only happens to traffic."""
 
     @classmethod
-    def of(cls, units: Floats, ends: Integers, times: Integers, lookback: Duration) -> "_Counts":
+    def of(cls, units: Floats, ends: Integers, times: Integers, lookback: Duration) -> _Counts:
         """Take the `units` of the sliding windows with these `ends`, and the `times` of the events."""
         settled = times[times >= times.min() + lookback]
         is_active = np.isin(ends // HOUR, settled // HOUR) & (ends > times.min() + lookback)

@@ -75,7 +75,7 @@ def count_waivers(storage: Storage) -> int:
 def _read(storage: Storage, name: str) -> Waiver:
     try:
         file = msgspec.json.decode(storage.read(name), type=_WaiverFile)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         raise DamagedFile(f"{name} was changed after it was written; restore it from a backup of the lake") from None
 
     letters = PositionSet()

@@ -251,8 +251,8 @@ def node():
     """Install the packages of the TypeScript client. Several test processes may ask at once."""
     program = shutil.which("node")
     version = subprocess.check_output([program, "--version"], text=True) if program else ""
-    if [*map(int, re.findall(r"\d+", version))] < [22, 19]:
-        missing("the tests of the TypeScript client need Node.js 22.19 or newer")
+    if [*map(int, re.findall(r"\d+", version))] < [26]:
+        missing("the tests of the TypeScript client need Node.js 26 or newer")
     client = ROOT / "client-ts"
     with (client / "package.json").open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

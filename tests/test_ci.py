@@ -180,7 +180,7 @@ def test_a_part_installs_only_its_own_tools(commands_of, part, commands):
 def test_the_part_with_programs_installs_all_tools(commands_of):
     words = " ".join(commands_of(Part.PROGRAMS)).split()
     assert {"chromium", "prometheus", "prometheus-alertmanager"} <= {*words}
-    assert {"minio-server", "nodejs=22", "tests.support.kafka.brokers"} <= {*words}
+    assert {"minio-server", "tests.support.kafka.brokers"} <= {*words}
 
 
 @pytest.mark.parametrize("name", ["broker", ""])

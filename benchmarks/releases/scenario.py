@@ -3,13 +3,11 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import Final, Literal, TypeVar, get_args
+from typing import Final, Literal, get_args
 
 import numpy as np
 
 from contracts.times import to_microseconds
-
-T = TypeVar("T")
 
 BEGIN: Final = datetime(2026, 6, 1, 9, tzinfo=UTC)
 """Day 0, a Monday. All times are days since then, so the owner reads the readout at 09:00."""
@@ -270,6 +268,6 @@ def _draw_feed_fault(rng: np.random.Generator) -> FeedFault | None:
     return FeedFault(_choose(rng, kinds), start, start + days)
 
 
-def _choose(rng: np.random.Generator, weights: Mapping[T, float]) -> T:
+def _choose[T](rng: np.random.Generator, weights: Mapping[T, float]) -> T:
     chances = np.array([*weights.values()]) / sum(weights.values())
     return [*weights][rng.choice(len(weights), p=chances)]

@@ -68,7 +68,7 @@ class Visits:
         visit = int((seconds - self._rng.random() * _VISIT_S) * visits_per_second)
         return zlib.crc32(b"%d" % visit) % round(visits_per_second * 86_400)
 
-    def catch_up(self, *smaller: "Visits") -> None:
+    def catch_up(self, *smaller: Visits) -> None:
         """Publish the events up to the present, in large batches, together with those of smaller flags."""
         producer = self._producer(linger_ms=500)
         requests_per_second = self._requests_per_second * (1 + len(smaller))  # at most
@@ -78,7 +78,7 @@ class Visits:
                 visits.publish(producer, until)
             producer.flush()
 
-    def go_on(self, seconds: float, *smaller: "Visits") -> None:
+    def go_on(self, seconds: float, *smaller: Visits) -> None:
         """Publish in real time."""
         producer = self._producer(self.linger_ms)
         end = time.time() + seconds

@@ -111,7 +111,7 @@ class Session:
             publish({"bootstrap.servers": shell.broker}, {kind: f"{kind}s" for kind in KINDS}, messages)
 
     @contextmanager
-    def in_copies(self) -> Iterator["Session"]:
+    def in_copies(self) -> Iterator[Session]:
         """Give a session in temporary copies of both folders, with the same brokers."""
         with tempfile.TemporaryDirectory(prefix="versions-") as root:
             earlier = shutil.copytree(self.earlier.folder, Path(root, "old"))

@@ -107,7 +107,7 @@ class AgingFlag:
             times = sorted(now - (days_ago - draw.random()) * DAY_S for _ in range(self.users // 2))
             tasks = ({"event": "task_done", "solved": draw.random() < 0.6} for _ in times)
             users = draw.choices(range(self.users), k=len(times))
-            self.publish(map(_message, ["outcome"] * len(times), users, times, tasks))
+            self.publish(map(_message, ["outcome"] * len(times), users, times, tasks, strict=True))
 
     def publish(self, messages: Iterable[SyntheticMessage]) -> None:
         topics = {kind: self.settings[f"EVIDENCE_{kind.upper()}S_TOPIC"] for kind in KINDS}

@@ -350,7 +350,7 @@ def _read_letter(settings: Settings, position: str, *, in_lake: bool = False) ->
     return letter
 
 
-def _load_adviser(settings: Settings) -> "DeadLetterAdviser":
+def _load_adviser(settings: Settings) -> DeadLetterAdviser:
     from operations.dead_letters.advice import DeadLetterAdviser
 
     try:

@@ -4,12 +4,10 @@ import json
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from evidence_client.ids import Id, id_text
 from evidence_client.recent import ExpiringCache
-
-_Unit = TypeVar("_Unit")
 
 DAY_S: Final = 86_400.0
 _WIRE_NAMES = {"model_route": "modelRoute", "prompt_version": "promptVersion", "retrieval_profile": "retrievalProfile"}
@@ -24,7 +22,7 @@ class Route:
     retrieval_profile: str | None = None
 
     @classmethod
-    def promised_by(cls, value: object) -> "Route":
+    def promised_by(cls, value: object) -> Route:
         """Return the route in a flag's value. A string names the model. A mapping has the same keys as in flag files.
 
         Ignores everything else in the value. Raises nothing.
@@ -69,7 +67,7 @@ class Assignment:
         return json.dumps({**vars(self), "attributes": {**self.attributes}, "promised": vars(self.promised)})
 
     @classmethod
-    def from_json(cls, text: str | bytes | None) -> "Assignment | None":
+    def from_json(cls, text: str | bytes | None) -> Assignment | None:
         """Return the assignment that `to_json` wrote, or None for anything else. Raises nothing.
 
         If you pass None to `Evidence.outcome`, it is counted as skipped (`no_assignment`) and logged.
@@ -77,7 +75,7 @@ class Assignment:
         try:
             fields = json.loads(text or "")
             return cls(**{**fields, "promised": Route(**fields.pop("promised", {}))})
-        except (TypeError, ValueError, AttributeError, RecursionError):
+        except TypeError, ValueError, AttributeError, RecursionError:
             return None
 
 
@@ -85,11 +83,11 @@ AssignmentList = Sequence[Assignment | None]
 """A list or tuple with the assignments of all flags that one request or outcome is under."""
 
 
-def as_list(units: _Unit | AssignmentList) -> list[_Unit | Assignment | None]:
+def as_list[Unit](units: Unit | AssignmentList) -> list[Unit | Assignment | None]:
     """Return one assignment or unit ID, or several assignments, as a list. An empty list stands for no assignment."""
     if type(units) in (list, tuple):  # unlike `isinstance`, this cannot raise
         return [*cast("AssignmentList", units)] or [None]
-    return [cast("_Unit", units)]
+    return [cast("Unit", units)]
 
 
 def promised_route(assignments: Assignment | AssignmentList | None) -> Route:

@@ -126,7 +126,7 @@ class Bill:
 def _as_cost(cost: Any) -> float | None:  # noqa: ANN401 - whatever the service has passed
     try:
         return float(cost) if math.isfinite(float(cost)) else None
-    except (OverflowError, TypeError, ValueError):
+    except OverflowError, TypeError, ValueError:
         return None
 
 

@@ -8,7 +8,7 @@ import json
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Literal, SupportsFloat
 
 from evidence_client.assignments import Assignment, Route
@@ -26,8 +26,8 @@ MAX_LISTED_CALLS: Final = 1000
 SEVERITIES: Final = ("info", "warning", "severe")
 NOT_USED: Final = "none"  # a prompt or retrieval profile that a route does not have
 
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
-EARLIEST: Final = datetime(2000, 1, 1, tzinfo=timezone.utc)  # earlier times come from clocks that were never set
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+EARLIEST: Final = datetime(2000, 1, 1, tzinfo=UTC)  # earlier times come from clocks that were never set
 MAX_AHEAD: Final = timedelta(minutes=5)  # ahead of this machine's clock; workers allow 10 minutes
 SECOND: Final = timedelta(seconds=1)
 
@@ -285,7 +285,7 @@ def _validate_number(value: object, field: str) -> bool | int | float:
     if hasattr(value, "__float__"):  # also Decimal, Fraction and NumPy's numbers
         try:
             finite = math.isfinite(value)
-        except (OverflowError, TypeError, ValueError):
+        except OverflowError, TypeError, ValueError:
             finite = False
         if not finite:
             raise InvalidEvent(f"{field} should be a number that fits a double")

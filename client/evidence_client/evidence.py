@@ -329,5 +329,5 @@ class Evidence:
         for unit in units:
             try:
                 self._publisher.publish(events.encode(kind, build(unit), identity, timestamp))
-            except InvalidEvent as error:  # noqa: PERF203 - the other flags still get their events
+            except InvalidEvent as error:
                 self.fail(error)

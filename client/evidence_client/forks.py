@@ -22,9 +22,9 @@ class DelaysFork(Protocol):
         """Wait until the object's startup has finished, if it has begun. Called in the parent."""
 
 
-reset_after_fork: "WeakSet[ResetsAfterFork]" = WeakSet()
+reset_after_fork: WeakSet[ResetsAfterFork] = WeakSet()
 """Each object in it is reset in every child that this process forks."""
-awaited_before_fork: "WeakSet[DelaysFork]" = WeakSet()
+awaited_before_fork: WeakSet[DelaysFork] = WeakSet()
 """Every fork of this process waits until each object in it has finished starting up."""
 
 

@@ -12,6 +12,8 @@ A client calls `on_experiment_viewed` only once for each user and variation. If 
 request, or the feature has a percentage rollout, pass `on_feature_usage` too.
 """
 
+from __future__ import annotations  # `inspect.signature` would miss the types that only the type checker imports
+
 import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
@@ -44,9 +46,7 @@ class Views:
         self._variations = VariationNames(variations)
         self._units: dict[str, str] = {}  # the hash attribute of each flag
 
-    def viewed(
-        self, *, experiment: "Experiment[Any]", result: "ExperimentResult[Any]", user_context: "UserContext"
-    ) -> None:
+    def viewed(self, *, experiment: Experiment[Any], result: ExperimentResult[Any], user_context: UserContext) -> None:
         """Store the assignment; the callback for `on_experiment_viewed`."""
         feature = result.featureId
         flag = feature if feature in self.assignments.flags else experiment.key
@@ -67,7 +67,7 @@ class Views:
             is_experiment=flag != feature,
         )
 
-    def used(self, key: str, result: "FeatureResult[Any]", user_context: "UserContext") -> None:
+    def used(self, key: str, result: FeatureResult[Any], user_context: UserContext) -> None:
         """Store the assignment, or record that the unit is in no experiment; the callback for `on_feature_usage`."""
         split = self._split_behind(key, result)
         if split.experiment is not None and split.experimentResult is not None:
@@ -77,7 +77,7 @@ class Views:
         elif key in self._units:
             self.assignments.decided_nothing(key, str(user_context.attributes.get(self._units[key])))
 
-    def _split_behind(self, flag: str, result: "FeatureResult[Any]") -> "FeatureResult[Any]":
+    def _split_behind(self, flag: str, result: FeatureResult[Any]) -> FeatureResult[Any]:
         """Return the evaluation that shows which random split led to a forced or default value, or else `result`."""
         if flag not in self.assignments.flags or result.source not in ("force", "defaultValue"):
             return result
@@ -96,7 +96,7 @@ class Views:
         variation = self._variations.name(flag, _name_of(served, is_candidate=served == rollout.value))
         self.assignments.remember(flag, str(attributes[attribute]), variation, served, attributes)
 
-    def _variation_in(self, flag: str, experiment: "Experiment[Any]", result: "ExperimentResult[Any]") -> str:
+    def _variation_in(self, flag: str, experiment: Experiment[Any], result: ExperimentResult[Any]) -> str:
         """Return the name of an experiment's variation. Without a name, a monitored ramp is named like a rollout."""
         name = self._variations.name(flag, result.key)
         if name.isdigit() and is_ramp(experiment.key):

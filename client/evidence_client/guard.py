@@ -3,12 +3,9 @@
 import functools
 import logging
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 log = logging.getLogger("evidence_client")
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 @functools.lru_cache(maxsize=1024)
@@ -17,7 +14,7 @@ def warn_once(message: str) -> None:
     log.warning("%s", message)
 
 
-def never_raises(method: Callable[P, None]) -> Callable[P, None]:
+def never_raises[**P](method: Callable[P, None]) -> Callable[P, None]:
     """Decorate a method to pass all exceptions, even for wrong arguments, to `self._on_error`."""
 
     @functools.wraps(method)
@@ -31,7 +28,7 @@ def never_raises(method: Callable[P, None]) -> Callable[P, None]:
     return call
 
 
-def none_on_error(assign: Callable[P, R | None]) -> Callable[P, R | None]:
+def none_on_error[**P, R](assign: Callable[P, R | None]) -> Callable[P, R | None]:
     """Decorate a flag adapter's method to return None on any exception, and log each type of exception once."""
     logged: set[type] = set()
 

@@ -8,12 +8,10 @@ wrapped.
 import functools
 import sys
 from collections.abc import Callable
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from evidence_client.imports import ImportWatch
-
-Result = TypeVar("Result")
 
 
 class SendsAtShutdown(Protocol):
@@ -23,7 +21,7 @@ class SendsAtShutdown(Protocol):
         """Send the events, or report their loss. The process may continue, as after a server in a test."""
 
 
-_senders: "WeakSet[SendsAtShutdown]" = WeakSet()
+_senders: WeakSet[SendsAtShutdown] = WeakSet()
 
 
 def notify_of_shutdown(sender: SendsAtShutdown) -> None:
@@ -32,7 +30,7 @@ def notify_of_shutdown(sender: SendsAtShutdown) -> None:
     _servers.check()
 
 
-def call_blocking(function: Callable[[], Result]) -> Result:
+def call_blocking[Result](function: Callable[[], Result]) -> Result:
     """Call a function that waits in C code. Under gevent it gets a real thread, so that other greenlets continue."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None or not monkey.is_module_patched("threading"):

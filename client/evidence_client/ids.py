@@ -2,15 +2,13 @@
 
 from contextlib import suppress
 from numbers import Integral
-from typing import TypeVar, cast
+from typing import cast
 from uuid import UUID
 
 Id = str | UUID | int
 
-_Other = TypeVar("_Other")
 
-
-def id_text(value: UUID | int | _Other) -> str | _Other:
+def id_text[Other](value: UUID | int | Other) -> str | Other:
     """Return a UUID in its standard form, and an integer in decimal. Any other value stays as it is. Raises nothing."""
     kind = type(value)  # unlike `isinstance`, this cannot raise
     if issubclass(kind, UUID):
@@ -18,4 +16,4 @@ def id_text(value: UUID | int | _Other) -> str | _Other:
     if kind is not bool and issubclass(kind, Integral):
         with suppress(ValueError):  # Python refuses to print thousands of digits
             return str(int(cast("int", value)))
-    return cast("_Other", value)
+    return cast("Other", value)

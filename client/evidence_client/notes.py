@@ -1,12 +1,9 @@
 """Stores values about the objects of other packages, without changing those objects or keeping them alive."""
 
 import weakref
-from typing import Generic, TypeVar
-
-Value = TypeVar("Value")
 
 
-class ObjectNotes(Generic[Value]):
+class ObjectNotes[Value]:
     """A mapping by identity. `WeakKeyDictionary` needs hashable keys, which responses are not."""
 
     def __init__(self) -> None:

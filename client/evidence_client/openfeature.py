@@ -12,12 +12,14 @@ these to the names in the flag file, for all flags (`{"0": "control"}`) or by fl
 (`{"support_answer_model_route": {"0": "control"}}`).
 """
 
+from __future__ import annotations  # `inspect.signature` would miss the types that only the type checker imports
+
 import functools
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from openfeature.hook import Hook, HookContext, HookHints
 from openfeature.provider import FeatureProvider
@@ -39,10 +41,8 @@ VALUE: Final = "value"  # the metric for the value of a tracked event
 _ONE_SIDED_AFTER: Final = 100  # evaluations on each side
 _USE_VARIANTS: Final = "in place of a percentage rollout, split the traffic between two named variants"
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-_contexts: ContextVar[Mapping[str, "EvaluationContext | None"]] = ContextVar("contexts", default=MappingProxyType({}))
+_contexts: ContextVar[Mapping[str, EvaluationContext | None]] = ContextVar("contexts", default=MappingProxyType({}))
 """The evaluation context of each evaluation in progress, by flag key."""
 
 
@@ -62,7 +62,7 @@ class EvidenceHook(Hook):
     def finally_after(
         self,
         hook_context: HookContext,
-        details: "FlagEvaluationDetails[Any]",
+        details: FlagEvaluationDetails[Any],
         hints: HookHints,  # noqa: ARG002  # the SDK passes this argument by name
     ) -> None:
         """Store the assignment, or record that the evaluation assigned nothing."""
@@ -131,7 +131,7 @@ class EvidenceProvider:
         self.resolve_object_details = _with_context(provider.resolve_object_details)
         self.resolve_object_details_async = _with_context(provider.resolve_object_details_async)
 
-    def attach(self, on_emit: "Callable[[FeatureProvider, ProviderEvent, ProviderEventDetails], None]") -> None:
+    def attach(self, on_emit: Callable[[FeatureProvider, ProviderEvent, ProviderEventDetails], None]) -> None:
         """Forward the wrapped provider's events as this wrapper's events, because the SDK knows only the wrapper."""
         self._provider.attach(lambda _, event, details: on_emit(self, event, details))
 
@@ -142,15 +142,15 @@ class EvidenceProvider:
     def track(
         self,
         tracking_event_name: str,
-        evaluation_context: "EvaluationContext | None" = None,
-        tracking_event_details: "TrackingEventDetails | None" = None,
+        evaluation_context: EvaluationContext | None = None,
+        tracking_event_details: TrackingEventDetails | None = None,
     ) -> None:
         """Record an outcome of each of the unit's assignments; then let the provider track the event."""
         self._record(tracking_event_name, evaluation_context, tracking_event_details)
         self._provider.track(tracking_event_name, evaluation_context, tracking_event_details)
 
     @never_raises
-    def _record(self, event: str, context: "EvaluationContext | None", details: "TrackingEventDetails | None") -> None:
+    def _record(self, event: str, context: EvaluationContext | None, details: TrackingEventDetails | None) -> None:
         unit_id = context.targeting_key if context is not None else None
         assignments = self._assignments.all_of(unit_id or "")
         self._evidence.outcome(assignments or unit_id or None, event, _metrics(details))
@@ -159,7 +159,7 @@ class EvidenceProvider:
         self._evidence.fail(error)
 
 
-def _with_context(resolve: Callable[P, R]) -> Callable[P, R]:
+def _with_context[**P, R](resolve: Callable[P, R]) -> Callable[P, R]:
     """Wrap a provider's method to store the evaluation context that it receives.
 
     `EvidenceHook` needs this, because the SDK passes it a context without the additions of other hooks.
@@ -176,12 +176,12 @@ def _with_context(resolve: Callable[P, R]) -> Callable[P, R]:
 def _store_context(
     flag_key: str,
     default_value: object,  # noqa: ARG001  # as the SDK names it
-    evaluation_context: "EvaluationContext | None" = None,
+    evaluation_context: EvaluationContext | None = None,
 ) -> None:
     _contexts.set({**_contexts.get(), flag_key: evaluation_context})
 
 
-def _pop_context(flag: str) -> "EvaluationContext | None":
+def _pop_context(flag: str) -> EvaluationContext | None:
     """Remove and return the context of the flag's evaluation; None if no provider was called."""
     contexts = {**_contexts.get()}
     context = contexts.pop(flag, None)
@@ -189,7 +189,7 @@ def _pop_context(flag: str) -> "EvaluationContext | None":
     return context
 
 
-def _metrics(details: "TrackingEventDetails | None") -> Mapping[str, Any]:
+def _metrics(details: TrackingEventDetails | None) -> Mapping[str, Any]:
     if details is None:
         return {}
     metrics = {name: value for name, value in details.attributes.items() if hasattr(value, "__float__")}

@@ -4,15 +4,11 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
 
 from evidence_client.forks import reset_after_fork
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
-
-class ExpiringCache(Generic[K, V]):
+class ExpiringCache[K: Hashable, V]:
     """An LRU cache of at most `max_size` values, each of which expires after `ttl_s` seconds.
 
     Safe to use from several threads.

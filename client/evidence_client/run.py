@@ -1,5 +1,7 @@
 """`Run`, the context manager around one request."""
 
+from __future__ import annotations  # `inspect.signature` would miss the types that only the type checker imports
+
 import inspect
 import sys
 import threading
@@ -9,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, SupportsFloat, TypeVar, cast, final
+from typing import TYPE_CHECKING, Final, SupportsFloat, cast, final
 
 from evidence_client import errors, events
 from evidence_client.assignments import Assignment, AssignmentList, Route, as_list, promised_route
@@ -25,7 +27,6 @@ from evidence_client.streams import observe
 if TYPE_CHECKING:
     from evidence_client.evidence import Evidence
 
-Response = TypeVar("Response")
 
 _UNKNOWN_PROTOCOL: Final = (
     "the response ({}) has no known protocol, so the assigned model is recorded; pass the SDK's whole, parsed "
@@ -57,7 +58,7 @@ class Run:
 
     def __init__(  # noqa: PLR0913  # the options of a run
         self,
-        evidence: "Evidence",
+        evidence: Evidence,
         assignment: Assignment | AssignmentList | None,
         trace_id: Id | None = None,
         *,
@@ -102,7 +103,7 @@ class Run:
     def _assignments(self) -> AssignmentList:
         return [self.assignment, *self._other_assignments]
 
-    def answered(
+    def answered[Response](
         self,
         response: Response,
         *,
@@ -117,7 +118,7 @@ class Run:
         """
         return self._measure(response, cost, Route(None, prompt_version, retrieval_profile))
 
-    def used(self, response: Response, *, cost: SupportsFloat | None = None) -> Response:
+    def used[Response](self, response: Response, *, cost: SupportsFloat | None = None) -> Response:
         """Add the tokens and cost of a helper call, such as a classifier, without changing the route."""
         return self._measure(response, cost, None)
 
@@ -218,7 +219,7 @@ class Run:
         )
         self._record_feedback(requests, lambda assignments: record(assignments, name, value))
 
-    def __enter__(self) -> "Run":
+    def __enter__(self) -> Run:
         """Start the run."""
         self._begin()
         return self
@@ -253,7 +254,7 @@ class Run:
         else:
             self._record(call)
 
-    async def __aenter__(self) -> "Run":
+    async def __aenter__(self) -> Run:
         """Start the run."""
         return self.__enter__()
 
@@ -322,7 +323,7 @@ class Run:
             groups.setdefault(request_id, []).append(assignment)
         return groups
 
-    def _measure(
+    def _measure[Response](
         self, response: Response, cost: SupportsFloat | None, route: Route | None, began_at: float | None = None
     ) -> Response:
         """Read a response, stream or coroutine; `route` is None for a helper call."""

@@ -2,7 +2,7 @@
 
 import math
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from contracts.flags import Contract
@@ -10,14 +10,12 @@ if TYPE_CHECKING:
 _MIN_UNITS: Final = {"proportion": 20, "mean": 30, "ratio": 30, "quantile": 100}
 _DEFAULT_TUNED_TO: Final = 5_000  # units, where the flag file has no minimumUnits
 
-_T = TypeVar("_T")
 
-
-class ControlAndCandidate(NamedTuple, Generic[_T]):
+class ControlAndCandidate[T](NamedTuple):
     """A pair of values: one for control and one for the candidate."""
 
-    control: _T
-    candidate: _T
+    control: T
+    candidate: T
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +67,7 @@ def units_needed(kind: str) -> int:
     return _MIN_UNITS[kind]
 
 
-def tuned_to(contract: "Contract") -> int:
+def tuned_to(contract: Contract) -> int:
     """Return the sample size for which the sequential test is tuned.
 
     At this number of units, its confidence intervals come closest to the intervals of a fixed-horizon test.

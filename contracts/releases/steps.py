@@ -51,7 +51,7 @@ class Split(Struct, frozen=True):
     @classmethod
     def of(
         cls, share: float, included: Iterable[AttributeValue] = (), excluded: Iterable[AttributeValue] = ()
-    ) -> "Split":
+    ) -> Split:
         never = {*excluded}
         return cls(round(share, SHARE_DIGITS), _in_order({*included} - never), _in_order(never))
 
@@ -65,17 +65,17 @@ class Split(Struct, frozen=True):
             return 0
         return 1 if segment in self.included else self.share
 
-    def exceeds(self, allowed: "Split") -> bool:
+    def exceeds(self, allowed: Split) -> bool:
         """Return whether this split gives the candidate to users to whom `allowed` does not give it."""
         includes_more = allowed.share < 1 and not {*self.included} <= {*allowed.included}
         excludes_less = self.serves_candidate and not {*allowed.excluded} <= {*self.excluded}
         return self.share > allowed.share or includes_more or excludes_less
 
-    def without(self, segments: Iterable[AttributeValue]) -> "Split":
+    def without(self, segments: Iterable[AttributeValue]) -> Split:
         """Return the split with more exclusions. It never gives the candidate to a user who did not have it."""
         return Split.of(self.share, self.included, [*self.excluded, *segments])
 
-    def stopped(self) -> "Split":
+    def stopped(self) -> Split:
         """Return the split after a rollback. It keeps the exclusions for a restart."""
         return Split.of(0, (), self.excluded)
 
@@ -109,12 +109,12 @@ class StepTerms(Struct, frozen=True, kw_only=True):
     is_inferred: bool = False
     """Whether the step is of version 0.6.0, which recorded only the version of the flag file."""
 
-    def has_same_candidate(self, other: "StepTerms") -> bool:
+    def has_same_candidate(self, other: StepTerms) -> bool:
         """Return whether the candidate's route is unchanged, apart from changes that control has got too."""
         own_changes = route_changes(self.route, other.route) - route_changes(self.control_route, other.control_route)
         return self.candidate == other.candidate and not own_changes
 
-    def has_same_control(self, other: "StepTerms") -> bool:
+    def has_same_control(self, other: StepTerms) -> bool:
         """Return whether control's route is unchanged, apart from changes that the candidate has got too."""
         return route_changes(self.control_route, other.control_route) <= route_changes(self.route, other.route)
 
@@ -234,7 +234,7 @@ class Step(Struct, frozen=True, kw_only=True):
             return has_same_key
         return self.terms.has_same_candidate(terms) and (has_same_key or bool(terms.route))
 
-    def settled(self, status: StepStatus, now: datetime, detail: str) -> "Step":
+    def settled(self, status: StepStatus, now: datetime, detail: str) -> Step:
         """Return the step with the result of its approval."""
         since = now if status in {"applied", "verified"} else None
         return replace(self, status=status, since=since, settled_at=now, detail=detail)

@@ -41,7 +41,7 @@ class YamlFile:
                 child = node[step]
                 line = node.lc.data[step][0]
                 node = child
-            except (AttributeError, LookupError, TypeError):
+            except AttributeError, LookupError, TypeError:
                 break
         return int(line) + 1
 

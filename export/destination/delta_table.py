@@ -284,7 +284,7 @@ def _is_whole(name: str, content: bytes) -> bool:
         if name.endswith(".json"):
             return bool([*map(json.loads, content.splitlines())])
         return pq.read_table(pa.BufferReader(content)).num_rows > 0  # type: ignore[no-any-return]
-    except (ValueError, OSError, pa.ArrowException):
+    except ValueError, OSError, pa.ArrowException:
         return False
 
 

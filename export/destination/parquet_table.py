@@ -97,7 +97,7 @@ class ParquetTable:
             return describe_file(pq.read_metadata(pa.BufferReader(tail)))
         except KeyError:
             return None
-        except (OSError, pa.ArrowInvalid):
+        except OSError, pa.ArrowInvalid:
             return TableFile("", 0)
 
     def _name(self, key: str) -> str:

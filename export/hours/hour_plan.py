@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import numpy as np
 import pyarrow as pa
@@ -32,8 +32,6 @@ from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.lake.absent_values import AbsentValues, MetricKey
 
 _DIGITS: Final = 10
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True)
@@ -175,8 +173,8 @@ def _damage_checksums(damages: Iterable[Damage], erasure: str) -> Mapping[str, M
     return dict(checksums)
 
 
-def _unite(mappings: Iterable[Mapping[int, Iterable[_T]]]) -> dict[int, set[_T]]:
-    united = defaultdict[int, set[_T]](set)
+def _unite[T](mappings: Iterable[Mapping[int, Iterable[T]]]) -> dict[int, set[T]]:
+    united = defaultdict[int, set[T]](set)
     for mapping in mappings:
         for key, values in mapping.items():
             united[key].update(values)

@@ -128,7 +128,7 @@ class KnownHours:
         keys = links[["kind", "hour"]][starts].tolist()
         checksums = np.add.reduceat(hashes, starts).tolist()
         targets = map(LinkedHours, np.split(links, starts)[1:])
-        return dict(zip(keys, map(Input, checksums, targets), strict=True))
+        return dict(zip(keys, map(Input, checksums, targets, strict=True), strict=True))
 
     @cached_property
     def _windows(self) -> dict[int, Input]:

@@ -170,7 +170,7 @@ def sum_events(records: Records) -> Sums:
 
 def join_sums(pieces: Iterable[Sums]) -> Sums:
     """Like `np.concatenate`, which takes 20 µs for each small array of this type."""
-    return np.frombuffer(b"".join(pieces), SUM)  # type: ignore[arg-type]
+    return np.frombuffer(b"".join(pieces), SUM)
 
 
 def add_up(pieces: Iterable[Sums]) -> Sums:
@@ -179,7 +179,7 @@ def add_up(pieces: Iterable[Sums]) -> Sums:
     keys = sums["hour"].astype(np.int64) * len(Part) + sums["part"]
     order = np.argsort(keys, kind="stable")
     starts = np.flatnonzero(is_run_start(keys[order]))
-    totals = sums[order[starts]]
+    totals: Sums = sums[order[starts]]
     for name in ("count", "sum"):
         totals[name] = np.add.reduceat(sums[name][order], starts)
     return totals

@@ -137,7 +137,8 @@ class RecentSubjects:
 
     def _unexpired(self, keys: Hashes) -> Hashes:
         """Drop the expired keys, and sort the rest. This is fast only if `keys` consists of a few sorted pieces."""
-        return np.sort(keys[self._hours_of(keys) < self._first_hour + _SPAN], kind="stable")
+        unexpired: Hashes = keys[self._hours_of(keys) < self._first_hour + _SPAN]
+        return np.sort(unexpired, kind="stable")
 
     def _write(self, path: Path, array: np.ndarray) -> None:
         with translate_temporary_file_errors():

@@ -89,7 +89,7 @@ class Records(NamedTuple):
         return cls(hour, content, np.zeros((len(hour), 4), np.uint64), np.zeros(len(hour), np.uint32))
 
     @classmethod
-    def concatenate(cls, pieces: Iterable["Records"]) -> Self:
+    def concatenate(cls, pieces: Iterable[Records]) -> Self:
         empty = cls.without_subjects(np.empty(0, np.uint32), np.empty(0, np.uint32))
         return cls(*map(np.concatenate, zip(empty, *pieces, strict=True)))
 

@@ -104,7 +104,7 @@ class Calls:
         return cls(exposures, attempts, reports, outcomes, attempt, rules)
 
     @cached_property
-    def paired(self) -> "Calls":
+    def paired(self) -> Calls:
         """These calls, without the outcomes that have no attempt, and after `settle_bills`."""
         is_paired = self.attempt >= 0
         attempt = self.attempt[is_paired]

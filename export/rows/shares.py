@@ -4,7 +4,7 @@ import pickle
 from collections.abc import Callable, Iterator
 from itertools import product
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import pyarrow as pa
 
@@ -14,13 +14,11 @@ RECORDS_PER_SHARE: Final = 1_000_000
 _LIST_BYTES_PER_RECORD: Final = 40
 """This many bytes of listed calls need as much memory as a record, once they are parsed."""
 
-_T = TypeVar("_T")
 
-
-class Shares(Generic[_T]):
+class Shares[T]:
     """Add all pieces of data, and then iterate once, for each share's pieces."""
 
-    def __init__(self, prefix: Path, select: Callable[[_T, int, int], _T], records: int) -> None:
+    def __init__(self, prefix: Path, select: Callable[[T, int, int], T], records: int) -> None:
         """`select(piece, share, count)` returns the rows whose hash modulo `count` is `share`.
 
         `records` is an estimate. Pieces that turn out to be larger are divided a second time.
@@ -32,13 +30,13 @@ class Shares(Generic[_T]):
         self.records = 0
         """The size of all pieces so far, as a number of records without lists."""
 
-    def add(self, piece: _T, records: int, listed_calls: pa.ChunkedArray) -> None:
+    def add(self, piece: T, records: int, listed_calls: pa.ChunkedArray) -> None:
         for share in range(self._count):
             self._write(piece if self._count == 1 else self._select(piece, share, self._count), share, self._pieces)
         self._pieces += 1
         self.records += records + listed_calls.nbytes // _LIST_BYTES_PER_RECORD
 
-    def __iter__(self) -> Iterator[list[_T]]:
+    def __iter__(self) -> Iterator[list[T]]:
         factor = self.records // (self._count * RECORDS_PER_SHARE) + 1
         if factor > 1:
             self._divide(self._count * factor)
@@ -53,12 +51,12 @@ class Shares(Generic[_T]):
                 self._write(self._select(piece, share, count), share, number)
         self._count = count
 
-    def _write(self, piece: _T, share: int, number: int) -> None:
+    def _write(self, piece: T, share: int, number: int) -> None:
         with translate_temporary_file_errors(), Path(f"{self._prefix}-{share}-{number}").open("wb") as file:
             pickle.dump(piece, file, pickle.HIGHEST_PROTOCOL)
 
-    def _take(self, share: int, number: int) -> _T:
+    def _take(self, share: int, number: int) -> T:
         path = Path(f"{self._prefix}-{share}-{number}")
-        piece: _T = pickle.loads(path.read_bytes())  # noqa: S301 - this process wrote it
+        piece: T = pickle.loads(path.read_bytes())  # noqa: S301 - this process wrote it
         path.unlink()
         return piece

@@ -226,7 +226,7 @@ class _PartitionAuditor:
             report.count("contracts", "contracts")
             try:
                 contract = load_contract(self.storage.read(name).decode(), name)
-            except (ContractError, FileNotFoundError, UnicodeError):
+            except ContractError, FileNotFoundError, UnicodeError:
                 contract = None
             if contract is not None and contract.version == version:
                 contracts[version] = contract

@@ -81,7 +81,7 @@ def is_rewritten_record(value: str, row: TableRow) -> bool:
     try:
         fields = json.loads(value)
         is_same_time = parse_time(fields["timestamp"]) == row["event_time"]
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return False
     names = {
         "event": "event",

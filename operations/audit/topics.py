@@ -117,7 +117,7 @@ class AuditedTopics:
                 yield records
 
 
-def _store_records(topic: str, records: Sequence[Record], decoded: "RereadRecords", tables: ScratchTables) -> None:
+def _store_records(topic: str, records: Sequence[Record], decoded: RereadRecords, tables: ScratchTables) -> None:
     """Add the events of a batch to `records` and `unit_records`, and a row for each of its records to `read`."""
     tables.add_table("records", decoded.events)
     tables.add_table("unit_records", decoded.unit_events)
@@ -185,8 +185,8 @@ class RecordReader:
             for dimension in ROUTE_DIMENSIONS:
                 other_forms.update(events["offset"].filter(events[dimension].is_null()).to_pylist())
         else:  # the first version refused a trace ID or request ID in outcomes and guardrails
-            for field in b'"traceId"', b'"userRequestId"':
-                other_forms.update(record.offset for record in records if field in (record.value or b""))
+            for key in b'"traceId"', b'"userRequestId"':
+                other_forms.update(record.offset for record in records if key in (record.value or b""))
 
         # A worker refuses an event that is not in its unit's partition, and copies it there.
         if self._topic.partitions > 1 and len(events):

@@ -231,7 +231,7 @@ class DeadLetterAdviser:
         zone = next((step.value for step in steps if step.option == "--zone"), None)
         return RecordCorrection.parse(values["--set"], None, self.book, values["--rename"], zone)
 
-    def _fixes_for(self, refusal: RecordRefusal, sent: "_SentRecord") -> Iterator[_ReplayOption]:
+    def _fixes_for(self, refusal: RecordRefusal, sent: _SentRecord) -> Iterator[_ReplayOption]:
         """Yield the corrections that may remove a record's first fault."""
         field_name = wrong_field(refusal.details)
         if field_name is None and refusal.reason == "schema_violation":  # a rule between fields
@@ -252,7 +252,7 @@ class DeadLetterAdviser:
         elif _is_optional(sent.kind, field_name) and read_problems(refusal.details)[0]["type"] != "missing":
             yield _ReplayOption("--set", f"{field_name}=", f"{field_name} can be left out")
 
-    def _likely_values(self, field_name: str, value: str, sent: "_SentRecord") -> list[str]:
+    def _likely_values(self, field_name: str, value: str, sent: _SentRecord) -> list[str]:
         """Return the likely right values for a field, from the flag files. `value` is empty if the field is missing."""
         contract = self.book.find(flag_key=sent.text("flagKey"), experiment_key=sent.text("experimentKey"))
         choices: Sequence[str | None] = ()
@@ -317,7 +317,7 @@ def _timestamp_fixes(value: str, published_at: Instant) -> list[_ReplayOption]:
     try:
         stated = datetime.fromisoformat(value)
         lead = to_microseconds(stated.replace(tzinfo=UTC)) - published_at
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return [removal]
     if stated.tzinfo or lead > _ZONE_OFFSETS[-1] + _PUBLISH_DELAY:
         return [removal]

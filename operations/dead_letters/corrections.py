@@ -213,7 +213,7 @@ def _parse_zone(name: str | None) -> tzinfo | None:
         if name and name.startswith(("UTC+", "UTC-")):
             return datetime.strptime(name, "UTC%z").tzinfo
         return None if name is None else ZoneInfo(name)
-    except (KeyError, OSError, ValueError):
+    except KeyError, OSError, ValueError:
         problem = f"--zone {str(name)[:80]!r} is not a time zone"
         raise SettingsError(f"{problem}; write it as UTC, UTC+02:00 or Europe/Berlin") from None
 

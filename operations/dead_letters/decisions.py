@@ -225,6 +225,7 @@ class ReplayJudge:
                     to_microseconds(events["event_time"]).tolist(),
                     are_deleted.tolist(),
                     self._are_late(events, partitions).tolist(),
+                    strict=True,
                 )
                 results.update(zip(events["offset"].to_pylist(), valid_events, strict=True))
         return results

@@ -127,7 +127,7 @@ def _table(titles: Sequence[str], rows: Sequence[Sequence[str]], alignments: str
     widths = [max(map(len, column)) for column in zip(titles, *rows, strict=True)]
     formats = [f"{alignment}{width}" for alignment, width in zip(alignments, widths, strict=True)]
     for cells in (titles, *rows):
-        line = "   ".join(map(format, cells, formats))
+        line = "   ".join(map(format, cells, formats, strict=True))
         yield Text(_INDENT + line.rstrip(), "dim" if cells is titles else "")
 
 

@@ -89,7 +89,7 @@ class SampleShare(NamedTuple):
     total: int
 
     @property
-    def complement(self) -> "SampleShare":
+    def complement(self) -> SampleShare:
         """The rest of the total: 988 of 1,000 for 12 of 1,000."""
         return SampleShare(self.total - self.part, self.total)
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -208,7 +208,7 @@ class TopicsSample:
         return {topic.kind: _by_flag(topic.unit_events)[""] for topic in self.topics}
 
     @cached_property
-    def flags(self) -> "Sequence[FlagSample]":
+    def flags(self) -> Sequence[FlagSample]:
         """The events grouped by flag, without duplicates."""
         batches = [batch for topic in self.topics for batch in topic.columns]
         rows = pa.Table.from_batches(batches, None if batches else EVENT).unify_dictionaries()
@@ -252,7 +252,7 @@ class FlagSample:
         requests = requests.at(requests.start.argsort(kind="stable"))
         last_attempts = (self._exposures_by_row[row] for row in requests.last_attempt)
         columns = (requests.is_answered, requests.fallback, requests.is_guessed, requests.has_parts)
-        return [*map(SampledRequest, last_attempts, *(column.tolist() for column in columns))]
+        return [*map(SampledRequest, last_attempts, *(column.tolist() for column in columns), strict=True)]
 
     @cached_property
     def doubted_requests(self) -> Sequence[SampledEvent]:
@@ -487,8 +487,8 @@ def _sampled_events(
         record = records[offset]
         record_fields = position, partition, record.key, record.timestamp * 1_000, odd_fields.get(offset, ())
         # `cells` are in the order of the fields from `time` to `checksum`.
-        event_fields = *cells, dict(values or ()), dict(attributes or ()), copy
-        yield SampledEvent(*(*record_fields, *event_fields))
+        event_fields: tuple[Any, ...] = *cells, dict(values or ()), dict(attributes or ()), copy
+        yield SampledEvent(*record_fields, *event_fields)
 
 
 def _sampled_refusal(topic: SampledTopic, partition: int, refusal: RecordRefusal, book: ContractBook) -> SampledRefusal:

@@ -108,7 +108,7 @@ class ImportChoices:
         if self.single_look:
             yield "--single-look"
 
-    def with_answer(self, answer: "ImportAnswer") -> Self:
+    def with_answer(self, answer: ImportAnswer) -> Self:
         """Return the options with an answer added."""
         change = answer.change
         # Start from the user's --metric options, or without any from the metrics that were detected automatically.

@@ -5,7 +5,7 @@
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -17,8 +17,6 @@ from runtime.settings import Settings
 from unit_metrics.tasks.choice import engine_for
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
-
-_T = TypeVar("_T")
 
 
 class ComputedReadout(NamedTuple):
@@ -99,7 +97,9 @@ def choose_engine(settings: Settings, flag_key: str, experiment: str | None = No
     return engine_for(settings.dask_scheduler)
 
 
-def _run_in_child(processes: ReadoutProcesses, flag_key: str, function: Callable[[], _T]) -> tuple[_T | None, Duration]:
+def _run_in_child[T](
+    processes: ReadoutProcesses, flag_key: str, function: Callable[[], T]
+) -> tuple[T | None, Duration]:
     """Return a function's result and its CPU time. A failure is logged once, and gives None."""
     cpu_before = processes.cpu_s
     try:

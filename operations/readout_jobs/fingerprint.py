@@ -26,7 +26,7 @@ def read_fingerprint(lake: str, flag_key: str, now: Instant) -> object:
         snapshot = list_snapshot(storage, flag_key)
         inputs = ReadoutInputsReader(lake).read([snapshot.contracts[-1]], now)[flag_key]
         return fingerprint_of(lake, snapshot, inputs, FlagMetadata.read(storage, flag_key))
-    except (LakeError, FileNotFoundError):  # the readout retries, or reports the error
+    except LakeError, FileNotFoundError:  # the readout retries, or reports the error
         return object()  # equals no other fingerprint
 
 

@@ -77,7 +77,7 @@ class ReadoutInputs:
     """Approximate record counts."""
     fingerprint: object = None
     """Changes with every record, and with the fields above. Only open pages and the export pay for reading it."""
-    stored: "ReadoutInputs | None" = None
+    stored: ReadoutInputs | None = None
     """What the comparison in the lake has seen."""
     cost: Duration = 0
     """A comparison's CPU time, or its duration on a Dask cluster. It is an estimate until the comparison has ended."""

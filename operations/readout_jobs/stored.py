@@ -44,7 +44,7 @@ def read_stored(storage: Storage, flag_key: str) -> StoredComparison | None:
         if code != code_version():
             return None
         return msgspec.msgpack.decode(zlib.decompress(content), type=StoredComparison)  # zlib has a checksum
-    except (FileNotFoundError, StorageUnavailable, zlib.error, msgspec.MsgspecError):
+    except FileNotFoundError, StorageUnavailable, zlib.error, msgspec.MsgspecError:
         return None
 
 

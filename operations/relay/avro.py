@@ -53,7 +53,7 @@ def _read_or_keep(read: Callable[..., object], value: object, *schemas: object) 
     """Convert a value of a logical type, such as a date. If that fails, return the raw value."""
     try:
         return read(value, *schemas)
-    except (ArithmeticError, ValueError):
+    except ArithmeticError, ValueError:
         return value
 
 

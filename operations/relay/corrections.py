@@ -100,7 +100,7 @@ class RetryCorrections:
         """Store a published event. A repeated ID replaces the stored event only if the new event has a version."""
         try:
             event = MappedEvent(kind, msgspec.json.decode(message.value() or b"", type=dict[str, Any]))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return  # not from a relay
         event_id = event.fields.get("eventId")
         if not isinstance(event_id, str):

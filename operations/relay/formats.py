@@ -83,7 +83,7 @@ class SourceDecoders:
         return text
 
     @cached_property
-    def _registry(self) -> "SchemaRegistry":
+    def _registry(self) -> SchemaRegistry:
         try:
             from operations.relay.registry import SchemaRegistry  # noqa: PLC0415 - an extra
         except ImportError:
@@ -98,7 +98,7 @@ def decode_json(message: Message) -> list[Fields]:
         return []
     try:
         content = _decode_json(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         try:
             content = _decode_leniently(value)
         except UnreadableRecord:
@@ -123,11 +123,11 @@ def _decode_leniently(value: bytes) -> object:
     if payload is not None:
         try:
             return _decode_json(payload)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             value = payload
     try:
         return json.loads(value.decode("utf-8-sig", errors="replace"), parse_constant=lambda _: None)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         hint = "" if payload is None else "; it has a schema ID, so set format: avro or format: protobuf"
         raise UnreadableRecord(f"the value is not JSON{hint}") from None
 

@@ -95,7 +95,7 @@ def _descriptor(name: str, text: str) -> Any:  # noqa: ANN401 - a generated clas
     """Parse a file descriptor in Base64, give it this name, and repair its messages."""
     try:
         file = FileDescriptorProto.FromString(base64.b64decode(text, validate=True))
-    except (ValueError, DecodeError):
+    except ValueError, DecodeError:
         raise UnreadableRecord("the registry ignores format=serialized for Protobuf schemas; upgrade it") from None
     file.name = name
     for message in file.message_type:

@@ -21,6 +21,7 @@ from operations.relay.framing import RecordPart, UnreadableRecord, split_frame
 from operations.relay.protobuf import protobuf_reader
 from operations.source_files.fields import Format
 from runtime.settings import Settings
+from runtime.tls import allow_private_authorities
 
 RETRY_S: Final = 2.0
 """The pause between requests to a failing registry."""
@@ -51,6 +52,7 @@ class SchemaRegistry:
             self._client = SchemaRegistryClient(_configuration(settings))
         except (OSError, ValueError) as error:
             raise SettingsError(f"cannot use the registry ({error}); correct EVIDENCE_SCHEMA_REGISTRY_*") from None
+        allow_private_authorities(self._client._rest_client.verify)  # noqa: SLF001 - it takes no context
         for name in ("httpx", "httpx2", "confluent_kafka.schema_registry"):
             logging.getLogger(name).setLevel(logging.ERROR)
 

@@ -209,7 +209,7 @@ def _try_source(
             records += source.records(message)
         except UnicodeError:
             trial.records.append(TriedRecord(_position(message), [], "a mapped text is not valid Unicode"))
-        except (UnreadableRecord, ArithmeticError, ValueError):
+        except UnreadableRecord, ArithmeticError, ValueError:
             continue  # `source.read` has already returned this error as the record's problem
 
     if records:

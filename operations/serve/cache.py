@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Executor
 from datetime import UTC, datetime
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from contracts.errors import EvidenceError, FilesReplaced, OutOfMemory, ReadoutAborted, StorageUnavailable
 from readout.show.web.site import PageAge
@@ -19,13 +19,11 @@ log = logging.getLogger(__name__)
 _NOTICEABLE_S: Final = 2.0
 """A page mentions a refresh that has been running for this long."""
 
-_T = TypeVar("_T")
 
-
-class CachedResult(Generic[_T]):
+class CachedResult[T]:
     """The last result of a computation. At most one refresh runs at a time. Use it in one event loop."""
 
-    def __init__(self, compute: Callable[[], _T], storage: Storage) -> None:
+    def __init__(self, compute: Callable[[], T], storage: Storage) -> None:
         """`compute` may return the current `value` itself, to say that nothing has changed."""
         self._storage = storage
         self._compute = compute
@@ -36,7 +34,7 @@ class CachedResult(Generic[_T]):
         self._unchanged_at: datetime | None = None
         self.attempted = asyncio.Event()
         """Set when the first attempt has ended."""
-        self.value: _T | None = None
+        self.value: T | None = None
         """The value is kept after a storage outage or an abort. Other errors clear it, since it may be wrong by now."""
         self.error: EvidenceError | None = None
         """Why the last attempt has failed."""
@@ -71,7 +69,7 @@ class CachedResult(Generic[_T]):
             self._running = asyncio.ensure_future(self._run(executor))
         return asyncio.shield(self._running)
 
-    async def get(self, executor: Executor, fresh_s: float) -> _T:
+    async def get(self, executor: Executor, fresh_s: float) -> T:
         """Return the value, and start a refresh if it is stale. Without a value, wait for it or raise the error."""
         if self.staleness > fresh_s:
             refreshed = self.refresh(executor)
@@ -79,7 +77,7 @@ class CachedResult(Generic[_T]):
                 await refreshed
         return self.result()
 
-    def result(self) -> _T:
+    def result(self) -> T:
         """Return the value, or raise the error that prevented computing it."""
         if self.value is None:
             raise (self.error or EvidenceError("there is no result yet")).with_traceback(None)
@@ -109,7 +107,7 @@ class CachedResult(Generic[_T]):
         self._attempted_at = time.monotonic()
         self.attempted.set()
 
-    def _attempt(self) -> tuple[datetime, _T]:
+    def _attempt(self) -> tuple[datetime, T]:
         """Call `compute`, and note how long it runs. Return when it began, and its result."""
         began = datetime.now(UTC)
         try:

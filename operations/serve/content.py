@@ -130,13 +130,13 @@ class RenderedReadout:
     health: ModelHealth | None = None
     """Set if the page shows a model's health in place of "Right now"."""
     leading_charts: Sequence[str] = ()
-    source: "ReadoutSource | None" = None
+    source: ReadoutSource | None = None
     awaits_units: bool = False
     """Whether a live stage has had no unit yet, which the first events make wrong."""
     compared_at: datetime | None = None
     """When the comparison began, if the responder has computed it."""
 
-    def corrected_source(self, guard: FlagGuard) -> "ReadoutSource | None":
+    def corrected_source(self, guard: FlagGuard) -> ReadoutSource | None:
         """Return the source with the flag's present problem, if this readout was computed without any.
 
         During an outage of the lake, no readout can be computed again. A cached one must not call its rules active.
@@ -177,7 +177,7 @@ class ReadoutSource:
             compared_at=result.as_of if result.refreshed_at else None,
         )
 
-    def with_outages_of(self, activity: RecentActivity) -> "ReadoutSource | None":
+    def with_outages_of(self, activity: RecentActivity) -> ReadoutSource | None:
         """Return the source with newer activity, if its outages differ, since they make the headline."""
         if self.result.right_now is None or self.result.right_now.outages == activity.outages:
             return None

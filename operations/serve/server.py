@@ -101,7 +101,7 @@ def require_login(settings: Settings, host: str) -> None:
         return
     try:
         addresses = socket.getaddrinfo(host or None, 0, flags=socket.AI_PASSIVE)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return  # `serving` says that it cannot listen there
     if not all(ip_address(address[0]).is_loopback for *_, address in addresses):
         raise SettingsError(

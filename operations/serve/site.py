@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -49,8 +49,6 @@ _PAUSE_FACTOR: Final = 50  # so that counting dead letters ahead of their cache'
 _RETRY_S: Final = 1.0
 _MAX_LOOKUPS: Final = 8
 _THREADS: Final = ("catalog", "health", "details", "lookups", "checks")
-
-_T = TypeVar("_T")
 
 
 class SiteContent:
@@ -156,7 +154,7 @@ class SiteContent:
         self._is_warm = True
         return entries
 
-    async def detail(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, CachedResult[Any]]:
+    async def detail[T](self, key: Hashable, compute: Callable[[], T]) -> tuple[T, CachedResult[Any]]:
         """Return the content of a page that is computed on request, and its cache entry."""
         entry = self._details.setdefault(key, CachedResult(compute, self._storage))
         return await entry.get(self._threads["details"], self.fresh_s), entry
@@ -205,20 +203,20 @@ class SiteContent:
         local = await self._check(("flag file", flag_key), compare, _RETRY_S)
         return local.newer.file if local and local.newer else None
 
-    async def detail_with_units(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, CachedResult[Any]]:
+    async def detail_with_units[T](self, key: Hashable, compute: Callable[[], T]) -> tuple[T, CachedResult[Any]]:
         """Like `detail`, for content that names units. It is computed anew once a deletion has begun or ended."""
         folders = (Folder.FORGOTTEN, Folder.FORGETTING)
         deletions = await self._check("deletions", lambda: [len(self._storage.list(name)) for name in folders], 0)
         return await self.detail((key, *(deletions or ())), compute)
 
-    async def _check(self, key: Hashable, read: Callable[[], _T], fresh_s: float) -> _T | None:
+    async def _check[T](self, key: Hashable, read: Callable[[], T], fresh_s: float) -> T | None:
         """Return the result of a quick read; None if there is none yet. Waits up to a second for a newer result."""
-        entry: CachedResult[_T] = self._details.setdefault(key, CachedResult(read, self._storage))
+        entry: CachedResult[T] = self._details.setdefault(key, CachedResult(read, self._storage))
         if entry.staleness > fresh_s:
             await asyncio.wait([entry.refresh(self._threads["checks"])], timeout=_RETRY_S)
         return entry.value
 
-    async def look_up(self, compute: Callable[[], _T]) -> _T:
+    async def look_up[T](self, compute: Callable[[], T]) -> T:
         """Compute a page's content without caching it.
 
         A unit's page needs this, since `evidence forget` may erase the unit at any time.
@@ -247,10 +245,10 @@ class SiteContent:
             await asyncio.sleep(self.live_s)
 
 
-async def if_ready(detail: Awaitable[tuple[_T, object]]) -> _T | None:
+async def if_ready[T](detail: Awaitable[tuple[T, object]]) -> T | None:
     """Return the content of a `SiteContent.detail`; None if it has failed, or takes more than three seconds."""
     try:
         content, _ = await asyncio.wait_for(detail, _COUNT_S)
-    except (TimeoutError, EvidenceError):
+    except TimeoutError, EvidenceError:
         return None
     return content

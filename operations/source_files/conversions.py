@@ -133,7 +133,7 @@ def _read_decimal(value: object, scale: Any) -> object:  # noqa: ANN401 - whatev
     try:
         digits = base64.b64decode(value, validate=True) if isinstance(value, str) else value
         return unscaled_decimal(digits, scale) if isinstance(digits, bytes) else value
-    except (ArithmeticError, TypeError, ValueError):
+    except ArithmeticError, TypeError, ValueError:
         return _WRONG_TYPE
 
 
@@ -178,7 +178,7 @@ def _to_listed_calls(value: object) -> object:
 def _multiply(factor: float, convert: Converter, value: object) -> object:
     try:
         product = float(_to_scalar(value)) * factor
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return _WRONG_TYPE
     # Rounding to 15 digits removes floating-point noise from the product.
     return convert(float(f"{product:.15g}")) if math.isfinite(product) else _WRONG_TYPE

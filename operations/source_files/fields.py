@@ -47,7 +47,7 @@ MAP_PREFIXES: Final[Mapping[Kind, tuple[str, ...]]] = {
 def _validate_zone(name: str) -> str:
     try:
         ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise ValueError("is not a time zone; write UTC, or a name such as Europe/Berlin") from None
     return name
 

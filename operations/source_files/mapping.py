@@ -55,7 +55,7 @@ class MappedEvent(NamedTuple):
     fields: dict[str, Any]
     given_id: str = ""
     """The event ID before any suffix is added."""
-    unreadable: Sequence[tuple["MappedField", Absence]] = ()
+    unreadable: Sequence[tuple[MappedField, Absence]] = ()
     """The fields whose value in the record could not be converted, each with the reason. A default may replace it."""
 
     @property
@@ -67,7 +67,7 @@ class MappedEvent(NamedTuple):
     def flag(self) -> str | None:
         return self.fields.get("flagKey") or self.fields.get("experimentKey")
 
-    def as_lost(self) -> "LostEvent":
+    def as_lost(self) -> LostEvent:
         time = self.fields.get("timestamp")
         hour = to_microseconds(time) // HOUR * HOUR if time else None
         return LostEvent(self.kind, _printable_name(self.name), _printable_name(self.flag), hour)

@@ -113,7 +113,7 @@ def _path_finder(path: str) -> Finder:
         try:
             for step in steps:
                 value = value[step]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             value = _search(record, path)
         return None if value == "" else value
 

@@ -46,7 +46,7 @@ class FlagFiles:
             log.warning("%s; this file is left out", error)
         return self.contracts
 
-    def within_retention(self, retention_problem: RetentionCheck) -> "FlagFiles":
+    def within_retention(self, retention_problem: RetentionCheck) -> FlagFiles:
         """Return the same files, where a file is invalid if its fact window outlasts the retention of the lake."""
         valid = []
         errors = [*self.errors]

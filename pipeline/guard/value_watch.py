@@ -102,7 +102,7 @@ class ValueWatch:
                 self._observe(_Outcomes(events, decoded.odd_fields))
         self._budget_s = max(self._budget_s - (time.thread_time() - started), -_BURST_S)
 
-    def _observe(self, outcomes: "_Outcomes") -> None:
+    def _observe(self, outcomes: _Outcomes) -> None:
         for (flag_key, event, variation), rows in outcomes.groups():
             for field in self._fields.get((flag_key, event), ()):
                 history = self._histories[field].setdefault(variation, FieldHistory())

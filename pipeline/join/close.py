@@ -12,7 +12,7 @@ A close uses no clock and no Kafka, and reads only the files in its `CloseInput`
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -76,10 +76,10 @@ _JOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*FACT_EVENT_C
 _UNJOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*UNJOINED.names, *ORIGIN_COLUMNS, "headers"}]
 _DEAD_LETTER_COLUMNS: Final = [name for name in EVENT.names if name in {*DEAD_LETTERS.names, *ORIGIN_COLUMNS}]
 
-WriteRows: TypeAlias = Callable[[str, pa.Table], None]
+type WriteRows = Callable[[str, pa.Table], None]
 """Takes the name of one of the lake's tables, and some rows of it."""
 
-_FateCodes: TypeAlias = npt.NDArray[np.int8]
+type _FateCodes = npt.NDArray[np.int8]
 """For each event, an index of `FATES`."""
 
 

@@ -182,7 +182,7 @@ class FactMetrics:
         metric = self._cells.metric_of(cell, self._cells.window_of(cell))
 
         value = readings.value.copy()
-        for code in np.unique(metric.codes):
+        for code in np.unique(metric.codes).tolist():
             rows = step_rows[metric.codes == code]
             value[rows] = steps.at(rows).combine(metric.values[code], value[rows])
 

@@ -7,7 +7,7 @@ it, and only for the rows in question.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 import pyarrow as pa
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from contracts.flags import Contract
     from sinks.committing.manifest import Horizon
 
-RowIds: TypeAlias = Integers
+type RowIds = Integers
 """Row numbers that start at 0 and run through several segments, as if these were one table."""
 
 TIMING_COLUMNS: Final = ["kind", "event_time", "flag_key", "contract_version"]
@@ -32,7 +32,7 @@ TIMING_COLUMNS: Final = ["kind", "event_time", "flag_key", "contract_version"]
 END_OF_TIME: Final = 2**62
 """A time after all events, in µs. Adding a window's length to it does not overflow."""
 
-TimeOfFlag: TypeAlias = Callable[[str], int]
+type TimeOfFlag = Callable[[str], int]
 """Returns a time in µs for a flag key."""
 
 
@@ -47,9 +47,9 @@ class CloseInput:
     """The watermark of the last close; None if only the flags' horizons make events late."""
     watermark: Instant
     allowed_lateness: Duration
-    horizons: Mapping[str, "Horizon"]
+    horizons: Mapping[str, Horizon]
     """By flag key: the flag's longest fact window, and the time up to which its events are decided."""
-    contracts: Mapping[str, "Contract"]
+    contracts: Mapping[str, Contract]
     """Every contract version that the events refer to. No version's window exceeds its flag's `longest_window`."""
     old: Sequence[SegmentReader]
     """The segments that an earlier close has read. Besides open events, they may still contain decided events."""
@@ -117,7 +117,7 @@ class CloseInput:
             yield slice(first_new + span.start, first_new + span.stop), rows
 
 
-def own_window_ends(events: pa.Table | pa.RecordBatch, contracts: Mapping[str, "Contract"]) -> Integers:
+def own_window_ends(events: pa.Table | pa.RecordBatch, contracts: Mapping[str, Contract]) -> Integers:
     """Return for each event when its window would end, if the event opened one. `contracts` are by version."""
     version = DictionaryColumn.encode(events["contract_version"])
     return to_microseconds(events["event_time"]) + version.map_to_integers(lambda name: contracts[name].window_us)

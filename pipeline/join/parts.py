@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -39,7 +39,7 @@ _EVENT_BYTES: Final = 450
 _MAX_ID_BYTES: Final = 8 * MAX_UNIT_ID_LENGTH
 """An upper bound on the bytes of an event's two IDs. It saves a small close from reading their lengths."""
 
-_PartOfRows: TypeAlias = Callable[[pa.Table], npt.NDArray[np.integer]]
+type _PartOfRows = Callable[[pa.Table], npt.NDArray[np.integer]]
 """Returns the part of each row, given its `KEY_COLUMNS`."""
 
 
@@ -67,6 +67,8 @@ def split_into_parts(
     if events * event_bytes > memory:
         event_bytes = _EVENT_BYTES + 2 * _count_id_bytes(inputs.sources, selection.events) // events
     count = hash_range_count(max(events / PART_EVENTS, events * event_bytes / memory))
+    part_of_event: npt.NDArray[np.unsignedinteger]
+    part_of_window: npt.NDArray[np.unsignedinteger]
     if count == 1:
         part_of_event = (~selection.events).view(np.uint8)
         part_of_window = (~selection.closed_windows).view(np.uint8)

@@ -5,7 +5,7 @@ Different units may share a key. So a key may only select more rows than needed,
 
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -17,7 +17,7 @@ from sinks.formats.segments import SegmentReader
 
 KEY_COLUMNS: Final = ["flag_key", "unit_hash"]
 
-Keys: TypeAlias = npt.NDArray[np.uint64]
+type Keys = npt.NDArray[np.uint64]
 
 _FILTER_BITS: Final = 20
 """A table with an entry for each value of this many bits is small enough for a processor's cache."""

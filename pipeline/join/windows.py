@@ -65,16 +65,16 @@ class JoinWindows:
     @classmethod
     def sorted(
         cls, unit: Integers, assignment: Integers, start: Integers, end: Integers, opener: Integers
-    ) -> "JoinWindows":
+    ) -> JoinWindows:
         return cls(unit, assignment, start, end, opener).at(np.lexsort((start, assignment)))
 
-    def at(self, rows: Integers) -> "JoinWindows":
+    def at(self, rows: Integers) -> JoinWindows:
         return JoinWindows(self.unit[rows], self.assignment[rows], self.start[rows], self.end[rows], self.opener[rows])
 
     def __len__(self) -> int:
         return len(self.unit)
 
-    def merge(self, others: "JoinWindows") -> "JoinWindows":
+    def merge(self, others: JoinWindows) -> JoinWindows:
         if not len(self):
             return others
         names = ("unit", "assignment", "start", "end", "opener")
@@ -102,7 +102,7 @@ class JoinWindows:
         # Find the unit's first window that ends after each time. The ends are not sorted, so search their running
         # maximum.
         latest_end = np.maximum.accumulate(ends.key(self.unit[windows], self.end[windows]))
-        first = np.append(windows, -1)[np.searchsorted(latest_end, ends.key(unit, time + 1))]
+        first: Integers = np.append(windows, -1)[np.searchsorted(latest_end, ends.key(unit, time + 1))]
         return np.where((first >= 0) & (self.unit[first] == unit) & (self.start[first] <= time), first, -1)
 
     def upcoming(
@@ -121,7 +121,8 @@ class JoinWindows:
         earlier = self.at(windows)
         earlier = replace(earlier, start=earlier.start - within)
         same_variation = earlier.of_assignment(assignment, time)
-        return np.append(windows, -1)[np.where(same_variation >= 0, same_variation, earlier.of_unit(unit, time))]
+        found = np.where(same_variation >= 0, same_variation, earlier.of_unit(unit, time))
+        return np.asarray(np.append(windows, -1)[found])
 
     def any_ended(self, unit: Integers, after: Integers, through: Integers | Instant) -> Booleans:
         """For each given unit, return whether any of its windows ended in the interval `(after, through]`."""

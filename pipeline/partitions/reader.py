@@ -59,7 +59,7 @@ class PartitionOptions:
     """How long all topics must be idle before the watermark follows the clock."""
     on_guardrails: Callable[[pa.RecordBatch, int], bool] = lambda _events, _partition: False
     """Called with guardrail events as they are read; returns whether they need a checkpoint at once."""
-    on_events: Callable[["Kind", pa.RecordBatch], None] = lambda _kind, _events: None
+    on_events: Callable[[Kind, pa.RecordBatch], None] = lambda _kind, _events: None
     """Called with the events that name a flag, as they are decoded."""
     on_outcomes: Callable[[DecodedBatch], None] = lambda _decoded: None
     """Called with outcomes as they are decoded."""

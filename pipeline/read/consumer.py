@@ -157,7 +157,7 @@ class _Report:
 class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
     """The thread of the aiokafka consumer; positions are read and set in its event loop only."""
 
-    def _create_worker_consumer(self, _transport: "WholeFetchTransport") -> AIOKafkaConsumer:
+    def _create_worker_consumer(self, _transport: WholeFetchTransport) -> AIOKafkaConsumer:
         fetch_whole_batches()
         self._reported: dict[TP, _Report] = {}
         return self.app.new_consumer()

@@ -16,7 +16,7 @@ def tolerate_failure(metrics: WorkerMetrics, step: MaintenanceStep, partition: i
     """Log and count an error of a maintenance step instead of raising it, unless it ends the checkpoint."""
     try:
         yield
-    except (Fenced, ClosePostponed):
+    except Fenced, ClosePostponed:
         raise
     except Exception as error:
         metrics.count("evidence_maintenance_failures_total", step)

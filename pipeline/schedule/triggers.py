@@ -35,7 +35,7 @@ class BufferLimits:
     size: int
     """The limit in bytes. Each buffer is also limited to `CHECKPOINT_BYTES`."""
 
-    def are_reached(self, partitions: Collection["OwnedPartition"]) -> bool:
+    def are_reached(self, partitions: Collection[OwnedPartition]) -> bool:
         """Return whether reading must wait for a checkpoint."""
         buffers = [partition.buffered for partition in partitions]
         total_rows = sum(rows for rows, _ in buffers)

@@ -34,7 +34,7 @@ class WorkerState:
     now: Instant
     mono: Instant
     checkpoint_interval: Duration
-    partitions: Sequence["OwnedPartition"]
+    partitions: Sequence[OwnedPartition]
     assigned: bool
     """Whether Kafka has sent this worker an assignment, which may be empty."""
     taking_over_for: Duration

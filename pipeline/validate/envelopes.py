@@ -152,7 +152,7 @@ def _parse_envelope(text: bytes) -> _Envelope | None:
     try:
         text.decode()  # msgspec does not check the texts that it skips
         return _decode_envelope(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 
@@ -167,7 +167,7 @@ def _extract_data(envelope: _Envelope) -> bytes:
         return data
     try:
         return replace_half_pairs(b64decode(encoded, validate=True))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise invalid_field(
             "bad_framing", ("data_base64",), "Input should be the event in base64", "cloudevents"
         ) from None

@@ -147,7 +147,7 @@ class ValidRecords:
     event_times: npt.NDArray[np.int64]  # µs
     record_times: npt.NDArray[np.int64]  # µs
 
-    def where(self, mask: npt.NDArray[np.bool_]) -> "ValidRecords":
+    def where(self, mask: npt.NDArray[np.bool_]) -> ValidRecords:
         return ValidRecords(
             list(compress(self.records, mask)),
             list(compress(self.headers, mask)),

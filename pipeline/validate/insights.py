@@ -88,7 +88,7 @@ class InsightReader:
         try:
             template_key, varying_fields = self._split(value)
             template, odd = self._templates[template_key]
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             return None
         return replace(template, **varying_fields), odd
 

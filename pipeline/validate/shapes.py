@@ -73,7 +73,7 @@ def read_shape(kind: Kind, record: Record, book: ContractBook) -> ShapedRecord |
     try:
         envelope = open_envelope(kind, value, record.headers, book)
         fields = from_json(envelope.text if envelope else value)
-    except (InvalidRecord, ValueError):
+    except InvalidRecord, ValueError:
         return None
     if not isinstance(fields, dict):
         return None

@@ -81,7 +81,7 @@ class ProducerSpelling:
             converted_fields.add("fallbackUsed")
         return cls(names, frozenset(converted_fields))
 
-    def merge(self, other: "ProducerSpelling") -> "ProducerSpelling | None":
+    def merge(self, other: ProducerSpelling) -> ProducerSpelling | None:
         """Combine two producers' spellings, so that one parser reads both.
 
         Returns None if they use different names for the same field, or the result would have too many fields.

@@ -8,7 +8,7 @@ from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, groupby
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -24,8 +24,6 @@ from sinks.formats.segments import (
     SegmentReader,
 )
 from sinks.storage import BlockedFile
-
-_F = TypeVar("_F", SegmentRef, ResidueRef)
 
 _SIZE_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70}
 """Maps the row limit of each size class to the number of its files that triggers a merge. Larger files stay.
@@ -54,18 +52,20 @@ class ReadSegment(NamedTuple):
     """The number of its events that this close has not decided."""
 
 
-def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], list[list[_F]]]:
+def merge_plan[F: (SegmentRef, ResidueRef)](
+    files: Iterable[F], past: Mapping[str, int]
+) -> tuple[list[F], list[list[F]]]:
     """Return the files to keep unchanged, and the groups of similarly sized files to merge.
 
     Files whose rows have all expired according to `past` are omitted. Sorted segments are never merged.
     """
-    classes: dict[int, list[_F]] = defaultdict(list)
+    classes: dict[int, list[F]] = defaultdict(list)
     for file in files:
         if has_needed_rows(file, past):
             classes[_size_class(file)].append(file)
 
     retained = classes.pop(0, [])
-    merge_groups: list[list[_F]] = []
+    merge_groups: list[list[F]] = []
     for rows, similar in classes.items():
         fitting = _count_mergeable(similar)
         if len(similar) >= _SIZE_CLASSES[rows] and fitting:

@@ -19,7 +19,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain, count
 from math import ceil
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal
 
 import numpy as np
 import pyarrow as pa
@@ -76,14 +76,13 @@ from sinks.formats.tables import REFUSED, UNIT_EVENTS
 from sinks.maintenance.rewriting import count_by_fate, record_removal
 from sinks.storage import BlockedFile, Storage, parallel_map
 
-_F = TypeVar("_F", SegmentRef, ResidueRef)
-_WriteFile: TypeAlias = Callable[..., _F | None]
+type _WriteFile[F] = Callable[..., F | None]
 """`write_segment` or `write_residue`."""
 
 MaintenanceStep = Literal["merge", "archive", "retention", "compaction"]
 """The steps that may fail without delaying any record."""
 
-FailureHandler: TypeAlias = Callable[[MaintenanceStep, int], AbstractContextManager[None]]
+type FailureHandler = Callable[[MaintenanceStep, int], AbstractContextManager[None]]
 """Returns a context manager for a step and a partition. If it suppresses an error, the step is retried later."""
 
 _SORTED_ROWS: Final = 200_000
@@ -352,14 +351,14 @@ class StagedCheckpoint:
             self.facts.append(rows.select(["flag_key", "flags", "exposures", "outcomes", "guardrails"]))
             self._first_windows = merge_first_windows([self._first_windows, first_windows_of(rows)])
 
-    def _write_file(self, write: _WriteFile[_F], rows: Iterable[pa.Table]) -> list[_F]:
+    def _write_file[F: (SegmentRef, ResidueRef)](self, write: _WriteFile[F], rows: Iterable[pa.Table]) -> list[F]:
         """Write rows as a segment or as residue; return the file, or nothing if there are no rows."""
         file = write(self._storage, rows, self._stamp, next(self._parts[write]))
         return [] if file is None else [file]
 
-    def _prune_and_merge(
-        self, files: Iterable[_F], schema: pa.Schema, time: str, past: Mapping[str, int], write: _WriteFile[_F]
-    ) -> list[_F]:
+    def _prune_and_merge[F: (SegmentRef, ResidueRef)](
+        self, files: Iterable[F], schema: pa.Schema, time: str, past: Mapping[str, int], write: _WriteFile[F]
+    ) -> list[F]:
         """Drop expired segment or residue files, and merge small files.
 
         `past` has a cutoff time for each flag. A row has expired if its column `time` is at or before that cutoff.
@@ -376,7 +375,7 @@ class StagedCheckpoint:
         return retained
 
     def _open_sources(self, files: Sequence[BlockedFile]) -> list[SegmentReader]:
-        sources = map(open_segment, files, parallel_map(self._storage.partial_source, files))
+        sources = map(open_segment, files, parallel_map(self._storage.partial_source, files), strict=True)
         return [
             replace(source, batches=[partial(self._read_batch, read) for read in source.batches]) for source in sources
         ]

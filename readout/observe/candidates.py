@@ -306,7 +306,7 @@ def _uncompared_spans(cohort: Cohort) -> list[TimeSpan]:
     compared = [period for period in cohort.periods if period.weight]
     starts = [0, *(period.until for period in compared)]
     ends = [*(period.since for period in compared), ALL_TIME.until]
-    return [*map(TimeSpan, starts, ends)]
+    return [*map(TimeSpan, starts, ends, strict=True)]
 
 
 def _is_slow_conversion(metric: Metric | RatioMetric) -> bool:
@@ -321,7 +321,7 @@ def _read_trend(sampler: MetricSampler, overall: SamplePair) -> list[CumulativeS
         return []
     times = [span.since + span.length * number // _TREND_POINTS for number in range(1, _TREND_POINTS)]
     pairs = [*sampler.cumulative_pairs(times), overall]
-    return [*map(CumulativeSamples, map(to_datetime, [*times, span.until]), pairs)]
+    return [*map(CumulativeSamples, map(to_datetime, [*times, span.until]), pairs, strict=True)]
 
 
 def _values_without_incidents(group: UnitGroup, read_values: ReadValues) -> GroupValues:

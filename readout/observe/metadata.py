@@ -28,7 +28,7 @@ class FlagMetadata:
     relay: RelayLosses | None
 
     @classmethod
-    def read(cls, storage: Storage, flag_key: str) -> "FlagMetadata":
+    def read(cls, storage: Storage, flag_key: str) -> FlagMetadata:
         return MetadataReader(storage, flag_key).of_flag(flag_key)
 
 

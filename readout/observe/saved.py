@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -35,8 +35,6 @@ from readout.statistics import SPLIT_LEVEL, split_p_value
 _FORMAT: Final = 3
 """Incremented whenever earlier versions could not read the file."""
 
-_T = TypeVar("_T")
-
 
 @dataclass(frozen=True, slots=True)
 class SavedCheckpoints:
@@ -53,9 +51,9 @@ class SavedCheckpoints:
 
 
 @dataclass(frozen=True)
-class _File(Generic[_T]):
+class _File[T]:
     format: int
-    observed: _T
+    observed: T
 
 
 def text_to_save(observed: ObservedRelease) -> str:

@@ -10,9 +10,10 @@ from http import HTTPStatus
 from http.client import HTTPException
 from typing import Any, Final
 from urllib.error import HTTPError
-from urllib.request import HTTPRedirectHandler, Request, build_opener
+from urllib.request import HTTPRedirectHandler, HTTPSHandler, OpenerDirector, Request, build_opener
 
 from responder.flag_services.rollback import ChangeUnconfirmed, FlagServiceUnavailable, RollbackRefused
+from runtime.tls import tls_context
 
 _TIMEOUT_S: Final = 10
 _MAX_RETRY_AFTER_S: Final = 900
@@ -59,6 +60,10 @@ class BadRequest(HttpRefusal):
 _REFUSALS: Final[Mapping[int, type[HttpRefusal]]] = {400: BadRequest, 401: Unauthorized, 403: Forbidden, 404: NotFound}
 
 
+def _new_opener() -> OpenerDirector:
+    return build_opener(_NoRedirects, HTTPSHandler(context=tls_context()))
+
+
 @dataclass(slots=True)
 class ApiClient:
     """A rate-limited HTTP client for one base URL."""
@@ -72,6 +77,7 @@ class ApiClient:
     _next_request_at: float = 0.0  # monotonic seconds
     _limited_until: float = 0.0  # monotonic seconds
     _rate_limit_lock: threading.Lock = field(default_factory=threading.Lock)
+    _opener: OpenerDirector = field(default_factory=_new_opener)
 
     def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
         """Send a GET request, and return the parsed JSON of the response."""
@@ -89,7 +95,7 @@ class ApiClient:
         outage_error = FlagServiceUnavailable if method == "GET" else ChangeUnconfirmed
         self._wait_for_rate_limit()
         try:
-            with build_opener(_NoRedirects).open(request, timeout=_TIMEOUT_S) as response:
+            with self._opener.open(request, timeout=_TIMEOUT_S) as response:
                 return bytes(response.read())
         except HTTPError as error:
             has_body = _has_body(error)

@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 from urllib.parse import quote
 
 from contracts.durations import Instant
@@ -13,7 +13,6 @@ from responder.flag_services.api import ApiClient
 from responder.flag_services.rollback import RollbackRefused, RollbackRequest
 
 Json = Mapping[str, Any]
-_Service = TypeVar("_Service")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +39,7 @@ class HttpService(ABC):
         """Read the flag, call `rollback.authorize`, change the flag, and say what was done."""
 
 
-def in_project_of(contract: Contract | None, service: _Service) -> _Service:
+def in_project_of[Service](contract: Contract | None, service: Service) -> Service:
     """Return the client for the project that a flag file names. All projects share the token and the rate limit."""
     if not isinstance(service, HttpService):
         return service

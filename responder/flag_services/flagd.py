@@ -110,7 +110,7 @@ class FlagdFile:
                 yield yaml
         except OSError as error:
             raise FlagServiceUnavailable(f"{self._path} cannot be changed: {error.strerror}") from None
-        except (ValueError, YAMLError):
+        except ValueError, YAMLError:
             raise FlagServiceUnavailable(f"{self._path} has a syntax error") from None
 
     def _read(self, yaml: YAML) -> Any:  # noqa: ANN401 - JSON or YAML

@@ -2,9 +2,9 @@
 
 import json
 from collections.abc import Collection, Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
-Rule: TypeAlias = Any
+type Rule = Any
 
 _BOOLEANS: Final = {"true": True, "false": False}  # a condition's result selects the variant of that name
 

@@ -23,13 +23,13 @@ SEED_PREFIX: Final = "release-"
 class UnfitTargeting(RollbackRefused):
     """A release cannot work with a flag as it is, so it leaves the flag alone."""
 
-    def __init__(self, problem: str, targeting: "Targeting | None" = None) -> None:
+    def __init__(self, problem: str, targeting: Targeting | None = None) -> None:
         super().__init__(problem)
         self.targeting = targeting
         """What could be read of the flag. It still shows which variations have users."""
 
 
-def not_understood(problem: str, targeting: "Targeting | None" = None) -> UnfitTargeting:
+def not_understood(problem: str, targeting: Targeting | None = None) -> UnfitTargeting:
     return UnfitTargeting(f"the flag's targeting is not understood: {problem}", targeting)
 
 

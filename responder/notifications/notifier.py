@@ -114,13 +114,13 @@ class Notifier:
         else:
             on_finished()
 
-    def _channels_of(self, audience: str) -> list["_Channel"]:
+    def _channels_of(self, audience: str) -> list[_Channel]:
         """Return an audience's channels. A renamed owner has none, so their old alerts are resolved in all pagers."""
         if own := [channel for channel in self._channels if channel.audience == audience]:
             return own
         return [channel for channel in self._channels if channel.audience == GENERAL or channel.is_pager]
 
-    def _deliver(self, channel: "_Channel", notification: Notification, previous: threading.Thread | None) -> None:
+    def _deliver(self, channel: _Channel, notification: Notification, previous: threading.Thread | None) -> None:
         """Send a notification to one channel, with up to five attempts, and record the result in `failed_at`."""
         if previous:
             previous.join()

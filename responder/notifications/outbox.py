@@ -206,7 +206,7 @@ class Outbox:
         try:
             text = self._deadline.call(partial(self._storage.read, file))
             return msgspec.json.decode(text, type=_OpenAlert)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return None
 
     def _list(self, directory: str) -> list[str]:

@@ -36,7 +36,7 @@ class ReleaseTraffic:
     """The variations that mostly fail since a recent stop has sent users to them."""
 
     @classmethod
-    def at_start(cls, flag: PlannedFlag, grace: Duration, now: Instant) -> "ReleaseTraffic":
+    def at_start(cls, flag: PlannedFlag, grace: Duration, now: Instant) -> ReleaseTraffic:
         """Return the state of a responder that has just started, perhaps just after a reduction."""
         counts_from = {}
         for step in flag.history.taken:
@@ -51,7 +51,7 @@ class ReleaseTraffic:
         units: Sequence[UnitExposure],
         grace: Duration,
         now: Instant,
-    ) -> "ReleaseTraffic":
+    ) -> ReleaseTraffic:
         """Return the state after a visit. `served` is what the flag service reports, if it can be read."""
         served = self.served if served is None else served
         reduced = _reduced(self.granted, flag.granted) | _reduced(self.served, served)

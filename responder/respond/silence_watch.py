@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import cached_property
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from contracts.durations import MINUTE, SECOND, Instant
 from contracts.errors import EvidenceError
@@ -22,7 +22,7 @@ from sinks.responder_presence import ResponderPresence, ShareSource, WatchedVari
 
 _ASK_INTERVAL: Final = 30 * SECOND
 
-_Variations: TypeAlias = Collection[tuple[str, str | None]]
+type _Variations = Collection[tuple[str, str | None]]
 """Pairs of flag and variation. None stands for all candidates."""
 
 

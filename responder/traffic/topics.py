@@ -229,7 +229,7 @@ def _refused_exposure(record: Record, book: ContractBook) -> SeenExposure:
     exposure = SeenExposure(flag_key, names.variation, record_time(record.timestamp), is_rejected=True)
     try:
         fields = msgspec.json.decode(replace_half_pairs(record.value or b""), type=dict)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return exposure
 
     exposure = exposure._replace(was_answered=not (fields.get("failed") or fields.get("cancelled")))
@@ -257,6 +257,6 @@ def _heartbeat_route(record: Record) -> ReportedRoute | None:
     try:
         attributes = Outcome.model_validate_json(record.value or b"").attributes or {}
         msgspec.json.decode(attributes.get("settings", "{}"), type=dict[str, str])  # only validates
-    except (ValidationError, msgspec.DecodeError):
+    except ValidationError, msgspec.DecodeError:
         return None
     return ReportedRoute(*(attributes.get(name) for name in (*ROUTE_DIMENSIONS.values(), "settings")))

@@ -19,6 +19,7 @@ from aiokafka.protocol.metadata import MetadataRequest
 from contracts.errors import KafkaUnavailable, SettingsError, TlsFailure
 from runtime.kafka.failover import FailoverConnection
 from runtime.settings import Settings
+from runtime.tls import tls_context
 from runtime.tokens import TokenCache
 
 _HANDSHAKE_TIMEOUT_S: Final = 3.0
@@ -51,14 +52,11 @@ def _ssl_context(settings: Settings) -> ssl.SSLContext:
     cert = settings.kafka_ssl_cert
     key = settings.kafka_ssl_key
     try:
-        context = ssl.create_default_context(cafile=ca)
+        context = tls_context(ca)
     except OSError as error:
         raise SettingsError(
             f"EVIDENCE_KAFKA_SSL_CA={ca}: cannot read certificates ({error.strerror}); name a PEM file"
         ) from error
-    # Python 3.13 turns both on, and librdkafka uses neither. Strict checks reject most private CAs, which lack the key
-    # usage extension. The chain and the host name are still verified.
-    context.verify_flags &= ~(ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN)
     if cert is not None:
         password = settings.kafka_ssl_key_password
         try:

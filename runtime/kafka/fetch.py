@@ -213,7 +213,7 @@ def _unpack_whole(batch: memoryview) -> RecordRun | None:
         if size > MAX_UNPACKED_BYTES or int.from_bytes(batch[_COUNT:_RECORDS]) > _MAX_RECORDS:
             return None
         return list(DefaultRecordBatch(whole)), size
-    except (cramjam.DecompressionError, CorruptRecordException, UnicodeDecodeError):
+    except cramjam.DecompressionError, CorruptRecordException, UnicodeDecodeError:
         return None  # such as a batch that does not fit, or a header whose name is not UTF-8
 
 

@@ -7,7 +7,7 @@ process while a group's coordinator is loading.
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from aiokafka import errors
 from aiokafka.admin import AIOKafkaAdminClient
@@ -25,8 +25,7 @@ TIMEOUT_S: Final = 30.0
 _PAUSE_S: Final = 0.2
 _ANY_GROUP: Final = "any-other-group"
 
-_T = TypeVar("_T")
-_GroupRequest = Callable[[AIOKafkaAdminClient, str], Awaitable[_T]]
+type _GroupRequest[T] = Callable[[AIOKafkaAdminClient, str], Awaitable[T]]
 
 
 class CommittedOffset(NamedTuple):
@@ -79,9 +78,9 @@ def subscribed_topics(settings: Settings, group: str) -> set[str] | None:
     return asyncio.run(_request_for_groups(settings, [group], _request_topics))[group]
 
 
-async def _request_for_groups(settings: Settings, groups: list[str], request: _GroupRequest[_T]) -> dict[str, _T]:
+async def _request_for_groups[T](settings: Settings, groups: list[str], request: _GroupRequest[T]) -> dict[str, T]:
     client = AIOKafkaAdminClient(**aiokafka_options(settings))
-    responses: dict[str, _T] = {}
+    responses: dict[str, T] = {}
     try:
         await client.start()
         for group in groups:
@@ -100,7 +99,7 @@ async def _request_for_groups(settings: Settings, groups: list[str], request: _G
     return responses
 
 
-async def _request_with_retries(client: AIOKafkaAdminClient, group: str, request: _GroupRequest[_T]) -> _T:
+async def _request_with_retries[T](client: AIOKafkaAdminClient, group: str, request: _GroupRequest[T]) -> T:
     while True:
         try:
             return await request(client, group)

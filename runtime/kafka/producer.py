@@ -92,7 +92,7 @@ class OutgoingRecord:
     headers: Headers
     timestamp: int
     """Its record time, in milliseconds."""
-    shrink: Callable[[], "OutgoingRecord"] | None = None
+    shrink: Callable[[], OutgoingRecord] | None = None
     """Returns the same record in fewer bytes, for a broker that refuses its size."""
     fallback_timestamp: int | None = None
     """Replaces a timestamp that the broker refuses because this machine's clock is wrong."""

@@ -5,7 +5,7 @@ import time
 import weakref
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from aiokafka import AIOKafkaConsumer
 from aiokafka.errors import KafkaError as ClientError
@@ -25,8 +25,6 @@ from unit_metrics.tasks.event_loop import EventLoopThread
 _TIMEOUT_S: Final = 60.0  # the longest wait for a record or for the end of a partition
 _WAIT_MS: Final = 200
 _PARTITION_BYTES: Final = 4 * 2**20  # per partition and response; a whole response has at most 50 MiB
-
-_Item = TypeVar("_Item")
 
 
 class OffsetSpan(NamedTuple):
@@ -109,7 +107,7 @@ class KafkaReader:
             raise
 
     @contextmanager
-    def _fetching(self) -> Iterator["_Fetcher"]:
+    def _fetching(self) -> Iterator[_Fetcher]:
         """Give a fetcher, and translate its errors. Only a fetcher that has finished its read is used again."""
         with self._connected() as admin:
             brokers = live_brokers(admin)  # a bootstrap server that hangs would delay every read
@@ -197,7 +195,7 @@ def _close_all(fetchers: list[_Fetcher]) -> None:
         fetchers.pop().close()
 
 
-async def _open_consumer(settings: Settings, brokers: list[str]) -> AsyncGenerator[AIOKafkaConsumer, None]:
+async def _open_consumer(settings: Settings, brokers: list[str]) -> AsyncGenerator[AIOKafkaConsumer]:
     """Yield one started consumer, and stop it when the generator is closed."""
     fetch_whole_batches()
     consumer = failover_consumer(
@@ -218,7 +216,7 @@ async def _open_consumer(settings: Settings, brokers: list[str]) -> AsyncGenerat
 
 async def _fetch_spans(
     consumer: AIOKafkaConsumer, remaining: dict[TopicPartition, OffsetSpan]
-) -> AsyncGenerator[PartitionFetch, None]:
+) -> AsyncGenerator[PartitionFetch]:
     """Yield fetches until all spans are read. An empty fetch skips offsets that have no records."""
     consumer.assign([*remaining])
     for partition, span in remaining.items():
@@ -240,7 +238,7 @@ async def _fetch_spans(
             raise KafkaUnavailable(f"no more records of {silent} within {_TIMEOUT_S:.0f} s; check the brokers")
 
 
-async def _next_of(generator: AsyncGenerator[_Item, None]) -> _Item | None:
+async def _next_of[Item](generator: AsyncGenerator[Item]) -> Item | None:
     return await anext(generator, None)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from confluent_kafka import Consumer, IsolationLevel, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka import KafkaError as Code
@@ -74,8 +74,6 @@ _NO_ANSWER: Final = {Code._TIMED_OUT, Code._TRANSPORT, Code._ALL_BROKERS_DOWN}  
 _CERTIFICATE_ALERT: Final = re.compile(r"alert (\w+ )?(certificate|unknown ca)")
 """TLS 1.3 refuses a client's certificate only after the handshake, so librdkafka reports a lost connection."""
 
-_T = TypeVar("_T")
-
 
 class _ClusterNotReady(KafkaUnavailable):
     """The cluster answers, but is not ready."""
@@ -121,11 +119,11 @@ class _TopicLayout:
     message_bytes: int
 
     @classmethod
-    def of(cls, topic: TopicDescription) -> "_TopicLayout":
+    def of(cls, topic: TopicDescription) -> _TopicLayout:
         """Return the layout of an existing topic. If its retention cannot be read, assume Kafka's default of a week."""
         return cls(topic.partitions, topic.retention_ms if topic.configs else _MIN_RETENTION_MS, topic.message_bytes)
 
-    def for_dead_letters(self) -> "_TopicLayout":
+    def for_dead_letters(self) -> _TopicLayout:
         retention_ms = self.retention_ms and DLQ_RETENTION_FACTOR * self.retention_ms
         return _TopicLayout(self.partitions, retention_ms, self.message_bytes + ENVELOPE_BYTES)
 
@@ -674,7 +672,7 @@ def _await_result(future: Future[Any], action: str, ignored_code: int | None = N
     raise kind(f"cannot {action}: {fault.str()}; {_REMEDIES[kind]}")
 
 
-def _retry_until_ready(request: Callable[[], _T]) -> _T:
+def _retry_until_ready[T](request: Callable[[], T]) -> T:
     """Repeat the request while the cluster elects leaders, for at most `TIMEOUT_S`.
 
     `request` must describe its topics each time: a deleted topic gives the same error as a topic without a leader.

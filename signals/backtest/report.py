@@ -141,7 +141,7 @@ def with_timeline(rule: RuleBacktest, detector: Detector[Any], history: Backtest
     curves: list[Curve] = []
     for curve in rule["curves"]:
         of_curve = values[detector.scope(curve["variation"], curve["segment"])]
-        curves.append(curve | {"points": [*map(_point, edges[1:].tolist(), of_curve.tolist())]})
+        curves.append(curve | {"points": [*map(_point, edges[1:].tolist(), of_curve.tolist(), strict=True)]})
     return rule | {"curves": curves, "interval_minutes": minutes}
 
 

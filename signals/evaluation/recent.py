@@ -45,7 +45,7 @@ class _RuleBuffer:
     """See `_is_sampled`."""
 
     @classmethod
-    def empty(cls, detector: Detector[Any], partitions: int) -> "_RuleBuffer":
+    def empty(cls, detector: Detector[Any], partitions: int) -> _RuleBuffer:
         return cls(np.ones(len(detector.contract.variations), int), [detector.observe_nothing()], partitions)
 
     def __len__(self) -> int:

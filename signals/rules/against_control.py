@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import ClassVar, Final, Self, TypeVar
+from typing import ClassVar, Final, Self
 
 import numpy as np
 import pyarrow as pa
@@ -22,12 +22,10 @@ from signals.unit_values.query import UnitSelection, overall_sql, units_sql
 from signals.unit_values.timeline import TimelineEntries, may_need_whole_window
 from sinks.formats.arrays import Booleans, Integers
 
-_Rule = TypeVar("_Rule", bound=ComparisonRule | SegmentRule)
-
 _RARE_SHARE: Final = 0.25
 
 
-class ControlComparisonDetector(Detector[_Rule]):
+class ControlComparisonDetector[Rule: ComparisonRule | SegmentRule](Detector[Rule]):
     """A rule with `worseBy`."""
 
     bound_field = "worse_by"

@@ -201,7 +201,7 @@ class _SequentialTest:
             onset=sample.time[np.searchsorted(sample.time, likeliest_onset)] // STEP * STEP,
             units=int(np.count_nonzero(sample.is_candidate & sample.values.is_known)),
             loss=self._latest_loss(sample),
-            recovered_since=cohorts.since[is_recovered].max(initial=0),
+            recovered_since=int(cohorts.since[is_recovered].max(initial=0)),
         )
 
     def describe(self, onsets: Integers, looks: Integers, number: int) -> SignalNumbers:

@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
-from typing import Any, ClassVar, Final, Generic, Literal, NamedTuple, Self, TypeVar
+from typing import Any, ClassVar, Final, Literal, NamedTuple, Self
 
 import numpy as np
 import pyarrow as pa
@@ -49,9 +49,6 @@ _CONTROL_COUNTS: Final = frozenset({"control_units", "incident_control_units"})
 MAX_LOOKS: Final = 600
 
 Measure = Literal["events", "minutes", "share", "mean", "points", "loss", "relative"]
-
-Rule = TypeVar("Rule", bound=RollbackRule)
-_Result = TypeVar("_Result")
 
 
 class SavedState(NamedTuple):
@@ -117,9 +114,9 @@ class TimeRange(NamedTuple):
         times = times[(len(times) - 1) % stride :: stride]
         return times[(times > self.since) & (times <= self.until)]
 
-    def once(self, key: object, compute: Callable[[], _Result]) -> _Result:
+    def once[Result](self, key: object, compute: Callable[[], Result]) -> Result:
         """Return a result that a backtest computes only once for all thresholds that it tries on the same events."""
-        results: dict[object, _Result] = {} if self.results is None else self.results
+        results: dict[object, Result] = {} if self.results is None else self.results
         if key not in results:
             results[key] = compute()
         return results[key]
@@ -157,7 +154,7 @@ class ChartScale(NamedTuple):
 class RuleSeries:
     """A rule's results for a variation or the whole flag, as arrays with one entry per window, in time order."""
 
-    detector: "Detector[Any]"
+    detector: Detector[Any]
     variation: str | None
     since: Integers
     """The start of the time span that each window's numbers cover, in µs."""
@@ -197,7 +194,7 @@ class RuleSeries:
 
 
 @dataclass(frozen=True)
-class Detector(ABC, Generic[Rule]):
+class Detector[Rule: RollbackRule](ABC):
     """Evaluates one rule of a flag file. Each kind of rule has a subclass."""
 
     contract: Contract
@@ -256,7 +253,7 @@ class Detector(ABC, Generic[Rule]):
         """Return a detector for each threshold of the rule. The rule fires if any of them does."""
         return [self]
 
-    def explaining(self, signal: Signal) -> "Detector[Any]":  # noqa: ARG002
+    def explaining(self, signal: Signal) -> Detector[Any]:  # noqa: ARG002
         """Return the detector that explains one of this rule's signals."""
         return self
 
@@ -390,7 +387,7 @@ class Detector(ABC, Generic[Rule]):
         return Action(immediate=immediate, scoped=scoped, aftercare=action.aftercare)
 
 
-class OutageDetector(Detector[Rule]):
+class OutageDetector[Rule: RollbackRule](Detector[Rule]):
     """A rule on single requests, which can fire within a minute. Workers evaluate it early if they suspect harm."""
 
     observes: ClassVar[Sequence[Kind]] = ("exposure", "outcome")

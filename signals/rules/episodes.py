@@ -54,9 +54,9 @@ def _follow(series: RuleSeries, open_signal: Signal | None, restart: int) -> tup
         windows = np.flatnonzero(series.fires & (series.until > restart))
         if not len(windows):
             return [], None
-        if (pause := series.last_pause(windows[0])) > restart:
+        if (pause := series.last_pause(int(windows[0]))) > restart:
             return [], pause
-        signal = series.signal(windows[0])
+        signal = series.signal(int(windows[0]))
 
     changes = []
     end = _find_end(series, signal)

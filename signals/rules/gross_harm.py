@@ -140,7 +140,7 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
             conditions = f"AND event_time < '{format_time(end)}' {conditions}"
         return self.units_sql(signal, is_harmed, conditions), "nullif(value, 0)"
 
-    def _watches(self, observations: CallEvents, time_range: TimeRange) -> list["_Watch"]:
+    def _watches(self, observations: CallEvents, time_range: TimeRange) -> list[_Watch]:
         windows = time_range.window_ends()
         longest = LONG_SPANS[-1] if any(windows % SLOW_STEP == 0) else RECENT_SPANS[-1]
         since = int(windows[0] - max(longest + BASELINE, ROLLBACK_LOOKBACK))

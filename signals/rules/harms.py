@@ -110,7 +110,7 @@ HARMS: Final = (
 
 def count_endings(endings: Integers) -> dict[str, float]:
     """Return a signal's numbers for the ways in which requests were unusable."""
-    counts = np.bincount(endings, minlength=len(Ending))
+    counts = np.bincount(endings, minlength=len(Ending)).tolist()
     return {ending.name.lower(): counts[ending] for ending in _ENDINGS if counts[ending]}
 
 

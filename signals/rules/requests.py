@@ -2,7 +2,7 @@
 
 from abc import abstractmethod
 from collections.abc import Iterator, Mapping
-from typing import ClassVar, Final, TypeVar, cast
+from typing import ClassVar, Final, cast
 
 import numpy as np
 
@@ -24,12 +24,10 @@ from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.requests import Requests
 from unit_metrics.kernel.spans import TimeSpan
 
-_Rule = TypeVar("_Rule", FallbackRule, FailureRule)
-
 _OTHER_MODELS: Final = "other_models"
 
 
-class RequestThresholdDetector(ThresholdDetector[_Rule], OutageDetector[_Rule]):
+class RequestThresholdDetector[Rule: (FallbackRule, FailureRule)](ThresholdDetector[Rule], OutageDetector[Rule]):
     """Tests the requests that began in a window. An outage fires the rule before it fills the window."""
 
     title: ClassVar[str]

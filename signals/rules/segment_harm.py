@@ -107,9 +107,7 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
                 test = _Test(self, entries_since, segment, self.variation_number(name), time_range)
                 yield self._watch_segment(test, name, traffic, first_exposure=int(exposures.time.min()))
 
-    def _watch_segment(
-        self, test: "_Test", variation: str, traffic: EventArrays, first_exposure: Instant
-    ) -> RuleSeries:
+    def _watch_segment(self, test: _Test, variation: str, traffic: EventArrays, first_exposure: Instant) -> RuleSeries:
         """Take the hourly looks of one test. It counts the units since the first exposure, or its last restart."""
         segment = f"{self.rule.attribute}={self.rule.segments[test.segment]}"
         begin = max(test.time_range.restarts.get(self.scope(variation, segment), 0), first_exposure)

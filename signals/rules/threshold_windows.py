@@ -85,7 +85,8 @@ class ThresholdWindows:
     def measure_intervals(self, edges: Integers) -> Floats:
         """Return the share or mean by variation and interval, given the edges of equal intervals; NaN without units."""
         measured = self._of_sums([self._sum_terms(edges[1:], int(edges[1] - edges[0]), np.zeros_like(self.restarts))])
-        return np.where(measured.units[0] > 0, measured.observed[0], np.nan)
+        values: Floats = np.where(measured.units[0] > 0, measured.observed[0], np.nan)
+        return values
 
     def _measure_spans(self) -> SpanShares | SpanMeans:
         return self._of_sums([self._sum_terms(self.ends, length, self.restarts) for length in self.lengths.tolist()])

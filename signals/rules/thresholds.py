@@ -8,7 +8,7 @@ This module has what a rule means and says. `threshold_watch` evaluates it.
 
 import math
 from abc import abstractmethod
-from typing import Literal, TypeVar
+from typing import Literal
 
 import numpy as np
 
@@ -29,10 +29,8 @@ from sinks.formats.arrays import Integers
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 
-_Rule = TypeVar("_Rule", bound=FallbackRule | FailureRule | MetricRule)
 
-
-class ThresholdDetector(Detector[_Rule]):
+class ThresholdDetector[Rule: FallbackRule | FailureRule | MetricRule](Detector[Rule]):
     """Compares a share, or a mean, with the threshold of a rule, for each variation."""
 
     samples_by_variation = True

@@ -217,7 +217,8 @@ def normal_values(times: Integers, control_times: Integers, control_values: Floa
     firsts, stops = np.searchsorted(control_times[rows], [ends - BASELINE, ends])
     firsts = np.clip(stops - _MIN_BASELINE_ANSWERS, 0, firsts)
     by_step = [_quantile(values[first:stop], quantile) for first, stop in zip(firsts, stops, strict=True)]
-    return np.array(by_step, float).take(np.asarray(steps.indices, np.int64))
+    baselines: Floats = np.array(by_step, float).take(np.asarray(steps.indices, np.int64))
+    return baselines
 
 
 def _quantile(values: Floats, quantile: float) -> float:

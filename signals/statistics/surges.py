@@ -217,11 +217,11 @@ class Surge:
         return np.argsort(self.requests.start, kind="stable")
 
     @cached_property
-    def _by_start(self) -> "_Curve":
+    def _by_start(self) -> _Curve:
         return _Curve(self.requests.start[self._start_order], _running_total(self._evidence[self._start_order]))
 
     @cached_property
-    def _by_end(self) -> "_Curve":
+    def _by_end(self) -> _Curve:
         return _Curve(self.requests.end, _running_total(self._evidence))
 
     @cached_property

@@ -71,7 +71,7 @@ def without_young_failures(events: CallEvents, factor_of: Callable[[int], int]) 
         expected_of_others = np.maximum(failures[others].sum() * spans / usual_time, 1)
         kept_by_others = calls[others].sum() * np.minimum(observed[others].sum(axis=0) / expected_of_others, 1)
 
-        usual_rate = max(failures.sum() / max(calls.sum(), 1), failures[variation] / max(calls[variation], 1))
+        usual_rate = max(failures.sum() / calls.sum().clip(1), failures[variation] / calls[variation].clip(1))
         expected = usual_rate * (calls.sum() - kept_by_others) * spans / usual_time
         own_variance = expected * factors[variation]
         chance = 3 * np.sqrt(variance_of_flag + own_variance)

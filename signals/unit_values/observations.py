@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Self, TypeAlias, TypeVar, cast
+from typing import Any, Final, Self, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -30,7 +30,7 @@ OFFLINE: Final = -3
 """Labels of exposures outside the test: not assigned at random, of an excluded segment, in the state `offline`."""
 
 
-Observations: TypeAlias = Any
+type Observations = Any
 """What a rule keeps of events, which only that rule reads: `EventArrays`, or `CallEvents` for a rule on requests."""
 
 
@@ -93,14 +93,11 @@ class StepArrays(EventArrays):
     has_many_calls: Booleans = field(default_factory=lambda: np.empty(0, bool))
 
 
-_Rows = TypeVar("_Rows", bound=EventRows)
-
-
-def concatenate(parts: Sequence[_Rows]) -> _Rows:
+def concatenate[Rows: EventRows](parts: Sequence[Rows]) -> Rows:
     """Return the events of all parts, in the type of the parts. There must be at least one part, which may be empty."""
     filled = [*filter(len, parts)] or parts[:1]
     if any(isinstance(part, StepArrays) for part in filled):  # the other part of a ratio lacks their columns
-        filled = [cast("_Rows", StepArrays(**vars(part))) for part in filled]
+        filled = [cast("Rows", StepArrays(**vars(part))) for part in filled]
 
     first, *others = filled
     return first.followed_by(*others)

@@ -103,7 +103,7 @@ class MetricReadings:
 
     metric: Metric
     rows: EventArrays
-    unreadable: "MetricReadings | None" = None
+    unreadable: MetricReadings | None = None
 
     @classmethod
     def of(cls, metric: Metric, rows: EventArrays) -> Self:

@@ -59,20 +59,20 @@ class MetricTimeline:
     def readings(self) -> Sequence[MetricReadings]:
         """The readings that count for the units' values. After a crossover, the events of both variations count."""
         valid = [rows.at(~self._is_mismatched(rows) & ~self._is_from_outage(rows)) for rows in self.distinct_readings]
-        return [*map(MetricReadings.of, self.metric.parts, valid)]
+        return [*map(MetricReadings.of, self.metric.parts, valid, strict=True)]
 
     def values(self, unit: Integers, entered_at: Integers, until: Integers | Instant) -> UnitValues:
         """Return the values of some entries from their readings before `until`."""
         values, *denominator = (readings.after_entry(unit, entered_at, until) for readings in self.readings)
         return values.divided_by(denominator[0], self.metric) if isinstance(self.metric, RatioMetric) else values
 
-    def first_entries(self, since: Instant) -> "TimelineEntries":
+    def first_entries(self, since: Instant) -> TimelineEntries:
         """Return each unit at its first exposure in the test at or after `since`."""
         exposures = self.tested_exposures.at(self.tested_exposures.time >= since)
         firsts = _first_of_runs(exposures, exposures.unit)
         return TimelineEntries(self, firsts, firsts.time + self.metric.window_us)
 
-    def repeated_entries(self) -> "TimelineEntries":
+    def repeated_entries(self) -> TimelineEntries:
         """Return each unit at its first exposure in each `reentry_period`, so that later harm shows too.
 
         The periods are staggered by unit. A new entry ends the metric window of the previous entry, so the new entry is

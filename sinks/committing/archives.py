@@ -10,7 +10,7 @@ Removed ranges are all in one archive, because they become adjacent over time an
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 import pyarrow as pa
 
@@ -76,9 +76,6 @@ ARCHIVE_SCHEMAS: Final[dict[ArchivedListName, pa.Schema]] = {
     "lost": _RANGES,
     "mirrored": _RANGES,
 }
-
-
-_T = TypeVar("_T")
 
 
 def archive_long_lists(storage: Storage, manifest: Manifest, origin: FileOrigin) -> Manifest:
@@ -159,9 +156,9 @@ def add_ranges(
     )
 
 
-def _archived_entries(
-    storage: Storage, manifest: Manifest, list_name: ArchivedListName, entry_type: Callable[..., _T]
-) -> Iterator[_T]:
+def _archived_entries[T](
+    storage: Storage, manifest: Manifest, list_name: ArchivedListName, entry_type: Callable[..., T]
+) -> Iterator[T]:
     """Yield the items of one of the manifest's lists, such as its closes, that were moved to archive files."""
     for archive in manifest.archives:
         if archive.holds == list_name:
@@ -169,7 +166,7 @@ def _archived_entries(
                 yield _to_entry(row, entry_type)
 
 
-def _to_entry(row: Mapping[str, Any], entry_type: Callable[..., _T]) -> _T:
+def _to_entry[T](row: Mapping[str, Any], entry_type: Callable[..., T]) -> T:
     # Columns that older archives lack are null. Arrow returns a map as a list of pairs.
     fields = {name: value for name, value in row.items() if value is not None}
     maps = {name: dict(value) for name, value in fields.items() if isinstance(value, list)}

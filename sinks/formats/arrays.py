@@ -32,7 +32,7 @@ class DictionaryColumn:
     values: Sequence[Any]
 
     @classmethod
-    def encode(cls, column: pa.ChunkedArray | pa.Array) -> "DictionaryColumn":
+    def encode(cls, column: pa.ChunkedArray | pa.Array) -> DictionaryColumn:
         """Encode an Arrow column. Null becomes the value None."""
         array = as_array(column)
         if array.null_count == len(array):
@@ -57,11 +57,11 @@ class DictionaryColumn:
         """Return each row's value."""
         return [self.values[code] for code in self.codes.tolist()]
 
-    def take(self, rows: Rows) -> "DictionaryColumn":
+    def take(self, rows: Rows) -> DictionaryColumn:
         """Return the column for these rows."""
         return DictionaryColumn(take_rows(self.codes, rows), self.values)
 
-    def zip_with(self, *others: "DictionaryColumn") -> "DictionaryColumn":
+    def zip_with(self, *others: DictionaryColumn) -> DictionaryColumn:
         """Combine this column with others into one column of tuples. Its values are the tuples that occur."""
         if not others:
             return self
@@ -87,7 +87,7 @@ class DictionaryColumn:
         """Map each row's value to an integer."""
         return self._by_row(np.array(self._map_values(function), dtype))
 
-    def map_to_values(self, function: Callable[..., Hashable]) -> "DictionaryColumn":
+    def map_to_values(self, function: Callable[..., Hashable]) -> DictionaryColumn:
         """Map each row's value to another value. Rows whose new values are equal get the same code."""
         codes: dict[Hashable, int] = {}
         new_codes = [codes.setdefault(value, len(codes)) for value in self._map_values(function)]

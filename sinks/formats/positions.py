@@ -5,7 +5,7 @@ over from an earlier generation.
 """
 
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -16,7 +16,7 @@ from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 POSITION_COLUMNS: Final = ["generation", "topic", "partition", "offset"]
 ORIGIN_COLUMNS: Final = ["origin_generation", "origin_partition"]
 
-OffsetsByLog: TypeAlias = Mapping[PartitionLog, Integers]
+type OffsetsByLog = Mapping[PartitionLog, Integers]
 
 
 def with_positions(events: pa.Table, generation: int, partition: int) -> pa.Table:

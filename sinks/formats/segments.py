@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from functools import cache, cached_property, partial
 from itertools import accumulate, pairwise
 from math import ceil
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -55,11 +55,8 @@ RESIDUE: Final = pa.schema(
 INDEX_COLUMNS: Final = ["kind", "event_time", "flag_key", "unit_id", "variation", "contract_version", "unit_hash"]
 """The columns by which a close selects events."""
 
-BatchReader: TypeAlias = Callable[[Sequence[str]], pa.RecordBatch]
+type BatchReader = Callable[[Sequence[str]], pa.RecordBatch]
 """Reads the named columns of one batch of a few thousand rows."""
-
-
-_F = TypeVar("_F", SegmentRef, ResidueRef)
 
 
 @dataclass(frozen=True)
@@ -72,12 +69,12 @@ class SegmentReader:
     """No event is before this time."""
     flags: Mapping[str, int] = field(default_factory=dict)
     """The latest time of each flag key, as in the manifest; empty if unknown."""
-    index: "SegmentReader | None" = None
+    index: SegmentReader | None = None
     """The index of a sorted segment."""
     batch_rows: int = 0
     """The rows in each batch but the last; 0 if they differ."""
 
-    def fastest_for(self, columns: Sequence[str]) -> "SegmentReader":
+    def fastest_for(self, columns: Sequence[str]) -> SegmentReader:
         """Return the index if there is one with these columns, and otherwise this reader."""
         return self.index if self.index and set(columns) <= set(INDEX_COLUMNS) else self
 
@@ -272,13 +269,13 @@ def write_residue(storage: Storage, pieces: Iterable[pa.Table], origin: FileOrig
     return ResidueRef(**dict(file), flags=_latest_by_flag(spans, "window_end_max"))
 
 
-def rewrite_state_files(
+def rewrite_state_files[F: (SegmentRef, ResidueRef)](
     storage: Storage,
-    files: Iterable[_F],
+    files: Iterable[F],
     origin: FileOrigin,
-    needs_rewrite: Callable[[_F], bool],
+    needs_rewrite: Callable[[F], bool],
     transform: Callable[[pa.Table], pa.Table] = lambda rows: rows,
-) -> tuple[_F, ...]:
+) -> tuple[F, ...]:
     """Rewrite the selected segment or residue files through `transform`. Return all files that still have rows."""
     next_files: list[Any] = []
     for part, file in enumerate(files):

@@ -6,7 +6,6 @@ write, and another 4 ms in every readout, so rows are buffered by table and day.
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from typing import TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -19,7 +18,7 @@ from sinks.formats.parquet import FileOrigin
 from sinks.formats.tables import TABLE_ORDERS, stage_table
 from sinks.storage import Storage
 
-_Directory: TypeAlias = tuple[str, int]
+type _Directory = tuple[str, int]
 """A table, and a day since 1970."""
 
 

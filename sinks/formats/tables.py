@@ -181,7 +181,7 @@ def stage_table(storage: Storage, table: str, rows: pa.Table, origin: FileOrigin
 def staged_file(table: str, name: str, written: StoredFile, index: FileIndex) -> FileRef:
     """Return a new table file that will be published under this name."""
     fields = {"table": table, "name": name, "staged": written.name, "columns": len(TABLES[table])}
-    return FileRef(**dict(written) | fields | index.fields())
+    return FileRef.model_validate(dict(written) | fields | index.fields())
 
 
 def table_file_path(storage: Storage, file: FileRef) -> str:

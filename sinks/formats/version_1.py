@@ -52,7 +52,7 @@ def upgrade_manifest(manifest: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in manifest.items() if name != "stopped"} | changes
 
 
-def restore_swapped_files(storage: "Storage", staging: str, replaced: Collection[str]) -> None:
+def restore_swapped_files(storage: Storage, staging: str, replaced: Collection[str]) -> None:
     """Restore the table files that a compaction of 0.0.1 left under the prefix `staging`.
 
     This happens if a worker died between two renames, on a file system that cannot swap directories, such as NFS.

@@ -60,7 +60,7 @@ def _streamed(exports: Sequence[_Export], now: Instant) -> list[_Export]:
 def _read(storage: Storage, table: str) -> list[_Export]:
     try:
         return msgspec.json.decode(storage.read(_name(table)), type=list[_Export])
-    except (FileNotFoundError, msgspec.DecodeError):  # the next export writes it again
+    except FileNotFoundError, msgspec.DecodeError:  # the next export writes it again
         return []
 
 

@@ -77,7 +77,7 @@ class UnitMatches:
         """The number of rows to remove, by fate."""
         return self.removal.rows
 
-    def add(self, other: "UnitMatches") -> None:
+    def add(self, other: UnitMatches) -> None:
         """Add the matches that were found in another partition or file."""
         self.units |= other.units
         self.removal.rows += other.removed

@@ -303,7 +303,7 @@ def _split_by_partition(
     """Split rows by the new partition of their unit, a chunk at a time."""
     for rows in coalesce_tables(pieces, _CHUNK_ROWS, _CHUNK_BYTES):
         partitions = partition_of_hashes(rows["unit_hash"].to_numpy(), len(targets))
-        for partition in np.unique(partitions):
+        for partition in np.unique(partitions).tolist():
             yield targets[partition], rows.filter(pa.array(partitions == partition))
 
 

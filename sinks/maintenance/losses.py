@@ -31,7 +31,7 @@ def unreadable_files(storage: Storage, manifest: Manifest) -> list[SegmentRef | 
     for file in files:
         try:
             storage.source(file)
-        except (FileNotFoundError, DamagedFile):
+        except FileNotFoundError, DamagedFile:
             unreadable.append(file)
     return unreadable
 

@@ -25,7 +25,7 @@ class TombstoneCutoff(NamedTuple):
     event_time: Instant = -1
     record_time: int = -1
 
-    def union(self, other: "TombstoneCutoff") -> "TombstoneCutoff":
+    def union(self, other: TombstoneCutoff) -> TombstoneCutoff:
         return TombstoneCutoff(max(self.event_time, other.event_time), max(self.record_time, other.record_time))
 
 

@@ -43,7 +43,7 @@ class ProfileCredentials:
         self._keys: S3Credential | None = None
         self._reuse_until = 0.0
 
-    def __call__(self) -> "S3Credential":
+    def __call__(self) -> S3Credential:
         """Return the current keys. obstore calls this before each request, as it does for keys that expire soon."""
         if self._keys is None or time.monotonic() >= self._reuse_until:
             self._follow_files()

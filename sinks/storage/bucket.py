@@ -40,10 +40,10 @@ from sinks.storage.shared_reads import current_scope, stop_sharing
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, ObjectStore, RetryConfig, S3CredentialProvider
 
-_CLIENT: Final["ClientConfig"] = {"allow_http": True, "connect_timeout": "5s", "timeout": "30s"}
+_CLIENT: Final[ClientConfig] = {"allow_http": True, "connect_timeout": "5s", "timeout": "30s"}
 """HTTP is allowed for endpoints that the user configures. The vendors' default endpoints all use HTTPS."""
 
-_RETRIES: Final["RetryConfig"] = {
+_RETRIES: Final[RetryConfig] = {
     "max_retries": 8,
     "retry_timeout": timedelta(seconds=60),
     "backoff": {"init_backoff": timedelta(seconds=0.1), "max_backoff": timedelta(seconds=5), "base": 3},
@@ -213,7 +213,7 @@ class BucketStorage:
             with translate_store_errors("copy", f"{self.url}/{name}"):
                 try:
                     self._copy(source, validate_name(name))
-                except (BaseError, FileNotFoundError):
+                except BaseError, FileNotFoundError:
                     if self.exists(source):  # SeaweedFS reports a missing source as a bad request
                         raise
 
@@ -340,7 +340,7 @@ def _not_found(url: str) -> FileNotFoundError:
     return FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), url)
 
 
-def client_of(url: str) -> "ObjectStore":
+def client_of(url: str) -> ObjectStore:
     """Return obstore's client for the bucket and prefix; credentials come from where the vendor's tools look.
 
     Raises SettingsError if the URL or another setting is wrong.
@@ -349,7 +349,7 @@ def client_of(url: str) -> "ObjectStore":
 
 
 @lru_cache(maxsize=16)  # a client keeps its connections and its temporary credentials
-def _client(url: str, _environment: object) -> "ObjectStore":
+def _client(url: str, _environment: object) -> ObjectStore:
     if re.search(r"[?#*[]", url):  # these characters would start a query string, a fragment or a glob
         raise SettingsError(f"EVIDENCE_LAKE={url}: must not contain ?, #, * or [; write s3://bucket/prefix")
     endpoint = os.environ.get("AWS_ENDPOINT_URL")
@@ -368,7 +368,7 @@ def _client(url: str, _environment: object) -> "ObjectStore":
         raise SettingsError(f"EVIDENCE_LAKE={url}: {cause}; {fix}") from None
 
 
-def _profile_credentials(name: str) -> "S3CredentialProvider":
+def _profile_credentials(name: str) -> S3CredentialProvider:
     """Return a provider for the credentials of an AWS profile."""
     try:
         from sinks.storage.aws_profile import ProfileCredentials  # noqa: PLC0415 - an extra

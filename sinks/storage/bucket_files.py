@@ -17,8 +17,9 @@ from sinks.storage.file_cache import FileCache, cache_of
 from sinks.storage.protocol import BLOCK_BYTES, StoredFile, parallel_map
 
 if TYPE_CHECKING:
+    from collections.abc import Buffer
+
     from obstore import ObjectMeta
-    from typing_extensions import Buffer
 
 
 class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
@@ -76,7 +77,7 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
         metadata = self._metadata(path)
         return f"{metadata['e_tag']} {metadata['last_modified']}"
 
-    def open(self, path: str, mode: str = "rb", **_: object) -> "_File":
+    def open(self, path: str, mode: str = "rb", **_: object) -> _File:
         if mode != "rb":
             raise PermissionError(f"{path}: a query does not write to the lake's bucket; name a local file")
         return _File(partial(self.read_range, path), self._metadata(path)["size"])
@@ -125,7 +126,7 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
     def _label(self, path: str, start: int) -> str:
         return f"{self.version(path)} {start}"
 
-    def _metadata(self, path: str) -> "ObjectMeta":
+    def _metadata(self, path: str) -> ObjectMeta:
         if path not in self._listed:
             with translate_store_errors("read", path):
                 self._listed[path] = self.store.head(self.name(path))
@@ -163,7 +164,7 @@ class _File(io.RawIOBase):
         self._position = start + len(content)
         return content
 
-    def readinto(self, buffer: "Buffer") -> int:
+    def readinto(self, buffer: Buffer) -> int:
         view = memoryview(buffer).cast("B")
         content = self.read(len(view))
         view[: len(content)] = content

@@ -62,7 +62,7 @@ def _current_copies(storage: Storage, versions: Mapping[str, str], bundle: Mappi
 def _read_bundle(storage: Storage, name: str) -> dict[str, _Copy]:
     try:
         return msgspec.msgpack.decode(zlib.decompress(storage.read(name)), type=dict[str, _Copy])
-    except (FileNotFoundError, zlib.error, ValueError):
+    except FileNotFoundError, zlib.error, ValueError:
         return {}
 
 

@@ -2,26 +2,23 @@
 
 import threading
 from collections.abc import Callable, Mapping
-from typing import Generic, TypeVar
 
 from sinks.storage.protocol import Storage
 
-_T = TypeVar("_T")
 
-
-class DirectoryCache(Generic[_T]):
+class DirectoryCache[T]:
     """Reads each version of a file once. Threads may share it.
 
     A name alone does not identify a numbered file: after a restore, the next record gets the number of a lost record.
     """
 
-    def __init__(self, storage: Storage, parse: Callable[[str, bytes], _T]) -> None:
+    def __init__(self, storage: Storage, parse: Callable[[str, bytes], T]) -> None:
         """`parse` takes the name and the content of a file."""
         self._storage = storage
         self._parse = parse
         self._versions: dict[str, str] = {}
         self._lock = threading.Lock()
-        self.files: Mapping[str, _T] = {}
+        self.files: Mapping[str, T] = {}
         """The contents by file name, as last read. Using them never waits for the storage."""
 
     def refresh(self, directory: str) -> None:

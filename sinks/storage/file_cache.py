@@ -207,7 +207,7 @@ def _link_or(fallback: Callable[[Path, Path], object], source: Path, target: Pat
     """Create a hard link, or call `fallback` if the file system cannot, as on an SMB share."""
     try:
         os.link(source, target)
-    except (FileExistsError, FileNotFoundError):
+    except FileExistsError, FileNotFoundError:
         raise
     except OSError:
         fallback(source, target)

@@ -234,7 +234,7 @@ def _pieces_of(data: bytes | Path) -> Iterator[bytes]:
         yield data
 
 
-def _write_all(file: "FileIO", path: Path, piece: memoryview) -> None:
+def _write_all(file: FileIO, path: Path, piece: memoryview) -> None:
     """Write the whole piece; a single call on an unbuffered file may write a part."""
     with _translate_errors("write", path):
         while piece:

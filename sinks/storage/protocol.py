@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from contextvars import copy_context
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 from pydantic import BaseModel, ConfigDict, NonNegativeInt
 from zlib_ng import zlib_ng
@@ -14,7 +14,7 @@ from zlib_ng import zlib_ng
 from contracts.errors import DamagedFile
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from collections.abc import Buffer
 
     from sinks.storage.blocks import BlockReader
 
@@ -31,9 +31,6 @@ _THREADS: Final = 16  # each request to a bucket takes some 20 ms, however small
 
 _COLOUR: Final = re.compile(r"\x1b\[\d+m")
 _ERROR: Final = re.compile(r"<Code>(.*?)</Code>.*?<Message>(.*?)</Message>", re.DOTALL)
-
-_A = TypeVar("_A")
-_B = TypeVar("_B")
 
 
 class StoredFile(BaseModel):
@@ -70,7 +67,7 @@ class ChecksummedWriter:
         self.crc32 = 0
         self.block_crcs: list[int] = []
 
-    def write(self, data: "Buffer") -> int:
+    def write(self, data: Buffer) -> int:
         """Append the bytes and return how many there were."""
         piece = memoryview(data).cast("B")
         self._put(piece)
@@ -140,7 +137,7 @@ class Storage(Protocol):
         not notice every change.
         """
 
-    def partial_source(self, file: BlockedFile) -> "str | BlockReader":
+    def partial_source(self, file: BlockedFile) -> str | BlockReader:
         """Like `source`, but may return an open file that fetches only what is read, and raises its errors then."""
 
     def exists(self, name: str) -> bool:
@@ -195,7 +192,7 @@ def damaged_file_error(file: StoredFile) -> DamagedFile:
     return DamagedFile(f"{file.name} was changed after it was written; {damaged_file_fix(file.name)}")
 
 
-def parallel_map(function: Callable[[_A], _B], items: Iterable[_A], max_threads: int = _THREADS) -> list[_B]:
+def parallel_map[A, B](function: Callable[[A], B], items: Iterable[A], max_threads: int = _THREADS) -> list[B]:
     """Call the function for all items in a thread pool, and return the results in order."""
     arguments = [*items]
     if len(arguments) <= 1:

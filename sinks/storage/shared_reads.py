@@ -14,10 +14,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 from uuid import uuid4
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,11 +25,11 @@ class SharedReads:
     id: str = field(default_factory=lambda: uuid4().hex)
     began_at: float = field(default_factory=time.monotonic)
 
-    def or_new(self, max_age_s: float) -> "SharedReads":
+    def or_new(self, max_age_s: float) -> SharedReads:
         """Return this refresh if it is recent enough for further work to join it, and else a new refresh."""
         return self if time.monotonic() - self.began_at < max_age_s else SharedReads()
 
-    def run(self, work: Callable[[], _T]) -> _T:
+    def run[T](self, work: Callable[[], T]) -> T:
         with sharing_reads(self):
             return work()
 

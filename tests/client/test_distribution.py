@@ -1,6 +1,5 @@
-"""The client package is typed, runs on Python 3.10, and needs nothing of the pipeline."""
+"""The client package is typed, and needs nothing of the pipeline."""
 
-import ast
 import subprocess
 import sys
 import tarfile
@@ -46,7 +45,7 @@ def test_the_wheel_has_the_package_with_type_information(built: Path, checkout: 
         metadata = HeaderParser().parsestr(archive.read(file).decode())
         licences = [name for name in archive.namelist() if name.endswith("LICENSE")]
     assert files == modules(checkout) >= {"evidence_client/py.typed"}
-    assert metadata["Requires-Python"] == ">=3.10"
+    assert metadata["Requires-Python"] == ">=3.14"
     assert metadata.get_payload() == (checkout / "client" / "README.md").read_text()
     assert len(licences) == 1
 
@@ -102,9 +101,3 @@ assert evidence_client.__file__.startswith({str(wheel)!r}), evidence_client.__fi
 assert set(evidence_client.__all__) <= set(dir(evidence_client))
 """
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True)
-
-
-def test_every_module_parses_as_python_3_10(checkout: Path) -> None:
-    """Mypy checks that it uses only functions that Python 3.10 has."""
-    for file in (checkout / "client" / "evidence_client").rglob("*.py"):
-        ast.parse(file.read_text(), str(file), feature_version=(3, 10))

@@ -26,7 +26,7 @@ KINDS: Final[tuple[Kind, ...]] = ("exposure", "outcome", "guardrail")
 WIRE: Final = ("event", "eventId", "flagKey", "unitId", "unit_id", "variation", "timestamp", "segments", "metrics")
 
 
-class Name(str, Enum):  # noqa: UP042  # as services on Python 3.10 write it
+class Name(str, Enum):  # noqa: UP042  # as older services write it
     """A subclass of str."""
 
     RIGHT = "support_answer_model_route"

@@ -50,7 +50,7 @@ def test_every_field_has_its_line() -> None:
         ("a: 1\n--- \nb: 2", "2: file: is not valid YAML: but found another document"),
         ("\na: [", "2: file: is not valid YAML: expected the node content, but found '<stream end>'"),
         ("a\n\x00", "2: file: is not valid YAML: special characters are not allowed"),
-        ('a: "\\U99999999"', "1: file: is not valid YAML: OverflowError"),
+        ('a: "\\U99999999"', "1: file: is not valid YAML: ValueError"),
         ("[" * 5000, "1: file: is nested too deeply; use at most 32 levels"),
     ],
 )

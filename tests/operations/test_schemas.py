@@ -257,7 +257,7 @@ def test_json_schema_and_parser_agree_on_the_validity_of_a_mutated_flag_file(dat
     for path, values in data.draw(st.lists(st.sampled_from(PLACES), max_size=2)) if data else []:
         try:
             at(*path[:-1])(changed)[path[-1]] = data.draw(st.sampled_from(values)) if data else None
-        except (KeyError, TypeError, IndexError):
+        except KeyError, TypeError, IndexError:
             continue  # the first change removed that field
     if FILE.is_valid(changed) is not loads(changed):
         with pytest.raises(ContractError, match=r"is not defined|add up to more|is not after|not in the experiment's"):

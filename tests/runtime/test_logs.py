@@ -51,7 +51,7 @@ def logged(caught: pytest.CaptureFixture[str], name: str, fault: Callable[[], No
     configure(Settings(**{"bootstrap_servers": "localhost:1", **settings}))
     try:
         fault()
-    except (Exception, SystemExit):
+    except Exception, SystemExit:
         logging.getLogger(name).exception("cannot leave the group")
     return caught.readouterr().err
 

@@ -50,11 +50,11 @@ class Sent:
     place: Callable[[bytes | None, int], int] = placed_by_murmur2
     headers: tuple[tuple[str, bytes | None], ...] = ()
 
-    def but(self, **changes: Any) -> "Sent":
+    def but(self, **changes: Any) -> Sent:
         """Return it with other fields."""
         return replace(self, **changes)
 
-    def with_body(self, **changes: Any) -> "Sent":
+    def with_body(self, **changes: Any) -> Sent:
         """Return it with other fields in its body; `...` removes one."""
         return replace(self, body={name: value for name, value in {**self.body, **changes}.items() if value is not ...})
 

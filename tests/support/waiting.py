@@ -2,15 +2,13 @@
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 PAUSE_S: Final = 0.05
 LONGEST_PAUSE_S: Final = 1.0
 
 
-def until(predicate: Callable[[], T], deadline: float = 60.0, what: str = "") -> T:
+def until[T](predicate: Callable[[], T], deadline: float = 60.0, what: str = "") -> T:
     """Call `predicate` for up to `deadline` seconds until it returns a truthy value, and return that.
 
     Raises AssertionError after the deadline; `what` describes the condition in its message.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -19,8 +19,6 @@ from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.summaries import TimeCounts, merge_all
-
-_Summary = TypeVar("_Summary")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +62,7 @@ class Cohort:
     def query(self) -> EntryQuery:
         return self.units.control.entries.layout.query
 
-    def summarise(self, function: Callable[..., _Summary], *arguments: object) -> ControlAndCandidate[_Summary]:
+    def summarise[Summary](self, function: Callable[..., Summary], *arguments: object) -> ControlAndCandidate[Summary]:
         """Return a summary of each variation's units.
 
         Tasks call `function(group, *arguments)` with each `UnitGroup`, and the results are merged.
@@ -72,7 +70,7 @@ class Cohort:
         control = self.units.control
         return ControlAndCandidate(*control.entries.summarise_groups(self.names, control.scope, function, *arguments))
 
-    def summarise_both(self, function: Callable[..., _Summary], *arguments: object) -> _Summary:
+    def summarise_both[Summary](self, function: Callable[..., Summary], *arguments: object) -> Summary:
         """Like `summarise`, but return one summary of the units of both variations."""
         return merge_all(self.summarise(function, *arguments))
 

@@ -84,12 +84,12 @@ class ExperimentPopulation:
         return min(decision_time, self._ran_until([self.control]), self._ran_until(self.candidates), *phase_ends)
 
     @cached_property
-    def recount(self) -> "ExperimentPopulation":
+    def recount(self) -> ExperimentPopulation:
         """The same experiment with its doubted IDs overruled, and without attributes and segments."""
         undivided = replace(self, attributes=(), segments=(), with_profiles=False, _entries={}, _cohorts={})
         return replace(undivided, with_ids=True, is_recount=True)
 
-    def without(self, outages: Sequence[TimeSpan]) -> "ExperimentPopulation":
+    def without(self, outages: Sequence[TimeSpan]) -> ExperimentPopulation:
         """Return the same phase without the calls of these times, and without their outcomes."""
         undivided = replace(self, attributes=(), segments=(), with_profiles=False, _entries={}, _cohorts={})
         return replace(undivided, is_phase_only=True, outages=outages)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import islice, product
 from threading import Lock
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self
 
 from contracts.durations import MINUTE
 from unit_metrics.entries.entries import EntryLayout, EntryTable, UnitGroup
@@ -17,8 +17,6 @@ from unit_metrics.tasks.engine import Closable, Engine
 from unit_metrics.tasks.reader import PartTask, SnapshotReader
 from unit_metrics.tasks.scratch import ScratchBlocks
 from unit_metrics.tasks.summaries import Extent, TimeCounts, merge_all
-
-_Result = TypeVar("_Result")
 
 _SUMMARISING: Final = Lock()
 """Lets one thread of a process summarise at a time.
@@ -57,24 +55,24 @@ class EntrySet:
         tasks = [PartTask[Closable](part, task) for part, call_count in parts for task in plan.tasks_for(call_count)]
         return cls(reader.engine, reader.keep(tasks, "Reading events"), plan.layout)
 
-    def units(self, variation: str, scope: str) -> "UnitSet":
+    def units(self, variation: str, scope: str) -> UnitSet:
         """Return the units that entered a scope in a variation."""
         minutes, times = self._arrivals[variation, scope]
         return UnitSet(
             self, variation, scope, minutes, TimeSpan(int(times.low), int(times.high) + 1) if times else None
         )
 
-    def summarise(self, function: Callable[[EntryTable], _Result]) -> _Result:
+    def summarise[Result](self, function: Callable[[EntryTable], Result]) -> Result:
         """Call a function with each block, and merge the summaries that it returns; see `summaries.merge`."""
         return merge_all(self.engine.run(partial(_summarise_blocks, function), self.slices))
 
-    def summarise_groups(
-        self, variations: Iterable[str], scope: str, function: Callable[..., _Result], *arguments: object
-    ) -> list[_Result]:
+    def summarise_groups[Result](
+        self, variations: Iterable[str], scope: str, function: Callable[..., Result], *arguments: object
+    ) -> list[Result]:
         """Return for each variation the merged results of `function(group, *arguments)`, over its `UnitGroup`s."""
         return self.summarise(partial(_call_with_groups, [*variations], scope, function, arguments))
 
-    def map_blocks(self, function: Callable[[EntryTable], _Result]) -> Iterator[_Result]:
+    def map_blocks[Result](self, function: Callable[[EntryTable], Result]) -> Iterator[Result]:
         """Yield the result of a function for one block after the other. Use it for results with a row per unit."""
         block_counts = [*self.engine.run(len, self.slices)]
         for blocks, count in zip(self.slices, block_counts, strict=True):
@@ -101,7 +99,7 @@ class UnitSet:
     def __len__(self) -> int:
         return self.minutes.total
 
-    def summarise(self, function: Callable[..., _Result], *arguments: object) -> _Result:
+    def summarise[Result](self, function: Callable[..., Result], *arguments: object) -> Result:
         """Return the merged results of `function(group, *arguments)`, over the `UnitGroup`s of these units."""
         [summary] = self.entries.summarise_groups([self.variation], self.scope, function, *arguments)
         return summary
@@ -112,21 +110,21 @@ def entry_span(unit_sets: Iterable[UnitSet]) -> TimeSpan | None:
     return enclosing_span(units.span for units in unit_sets)
 
 
-def _summarise_blocks(function: Callable[[EntryTable], _Result], blocks: ScratchBlocks[EntryTable]) -> _Result:
+def _summarise_blocks[Result](function: Callable[[EntryTable], Result], blocks: ScratchBlocks[EntryTable]) -> Result:
     with _SUMMARISING:
         return merge_all(map(function, blocks))
 
 
-def _call_with_block(
-    function: Callable[[EntryTable], _Result], number: int, blocks: ScratchBlocks[EntryTable]
-) -> _Result:
+def _call_with_block[Result](
+    function: Callable[[EntryTable], Result], number: int, blocks: ScratchBlocks[EntryTable]
+) -> Result:
     [result] = map(function, islice(blocks, number, number + 1))
     return result
 
 
-def _call_with_groups(
-    variations: Sequence[str], scope: str, function: Callable[..., _Result], arguments: Sequence[Any], block: EntryTable
-) -> list[_Result]:
+def _call_with_groups[Result](
+    variations: Sequence[str], scope: str, function: Callable[..., Result], arguments: Sequence[Any], block: EntryTable
+) -> list[Result]:
     return [function(block.group(variation, scope), *arguments) for variation in variations]
 
 

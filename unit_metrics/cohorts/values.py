@@ -56,7 +56,7 @@ class GroupValues:
     failures: RequestFailures | None = None
     is_cached: Booleans | None = None
     """For a sum that presumes zeros: whether a unit has no rows, and a cache answered all its requests."""
-    parts: Sequence["GroupValues"] = ()
+    parts: Sequence[GroupValues] = ()
     """The numerator and the denominator of a ratio."""
 
     @property

@@ -70,7 +70,7 @@ class EntryTable:
         column: DictionaryColumn = unpack(self.columns[f"attribute_{number}"], slice(0, 0))
         return column.values
 
-    def group(self, variation: str, scope: str) -> "UnitGroup":
+    def group(self, variation: str, scope: str) -> UnitGroup:
         """Return the units that entered a scope in a variation."""
         rows = self.members[variation, scope]
         return UnitGroup(self, variation, rows if isinstance(rows, slice) else rows.astype(np.int64))

@@ -1,6 +1,6 @@
 """Stores the columns of entries in as few bytes as possible, without changing any value."""
 
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -24,7 +24,7 @@ class _Narrowed(NamedTuple):
     original_type: np.dtype[Any]
 
 
-PackedColumn: TypeAlias = _Constant | _Narrowed | DictionaryColumn | pa.Array
+type PackedColumn = _Constant | _Narrowed | DictionaryColumn | pa.Array
 
 
 def pack(column: pa.ChunkedArray, order: Integers) -> PackedColumn:

@@ -29,7 +29,7 @@ class ChunkPasses:
     """Yields the calls and the readings of some units, in any order."""
     compute: Callable[[pa.Table, pa.Table], pa.Table]
 
-    def run(self, units: UnitSlice, chunk_bytes: int) -> Generator[pa.Table, None, None]:
+    def run(self, units: UnitSlice, chunk_bytes: int) -> Generator[pa.Table]:
         """Yield the table of each chunk, given an estimate of a chunk's size. A pass with one chunk needs no disk."""
         remaining = units.chunks
         while remaining:
@@ -54,4 +54,4 @@ class ChunkPasses:
                 reservation.written = calls.size + readings.size
                 if DISK.must_give_up(reservation):
                     raise _ChunksTooLarge
-            yield from map(self.compute, calls, readings)
+            yield from map(self.compute, calls, readings, strict=True)

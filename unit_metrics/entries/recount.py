@@ -264,10 +264,10 @@ def _fill_unknown(readings: pa.Table, counted: pa.Table) -> pa.Table:
 
 def _as_integers(column: pa.ChunkedArray) -> Integers:
     """Return a column of numbers as integers that are equal where the numbers are equal, or both unknown."""
-    values = column.to_numpy()
+    values = np.asarray(column.to_numpy())
     if values.dtype == np.float64:
         return np.where(np.isnan(values), np.nan, values).view(np.int64)
-    return np.asarray(values).astype(np.int64)
+    return values.astype(np.int64)
 
 
 def _with_column(rows: pa.Table, name: str, values: Integers | Booleans) -> pa.Table:

@@ -33,7 +33,7 @@ class ClassifiedCalls(NamedTuple):
 class CallClassifier:
     """Interprets what calls report. It has all that a task needs for this from the flag's history."""
 
-    compared: "_ComparedRoutes"
+    compared: _ComparedRoutes
     numbered: Sequence[str]
     """All variations. A variation's number is its index in this list."""
     planned_routes: Mapping[str, Sequence[Route]]

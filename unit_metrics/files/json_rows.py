@@ -39,7 +39,7 @@ def is_json(file: DataFile) -> bool:
     return not is_pipe and not file.is_parquet() and bool(_OBJECT_OR_ARRAY.match(_read_start(file)))
 
 
-def read_objects(file: DataFile, reject: BadRowHandler) -> Generator[JsonRow, None, None]:
+def read_objects(file: DataFile, reject: BadRowHandler) -> Generator[JsonRow]:
     """Yield all objects. A bad line is rejected; an array that is broken raises UnreadableTable."""
     if _NOT_JSON_LINES.match(_read_start(file)):
         yield from _read_elements(file, reject)
@@ -91,7 +91,7 @@ def _read_elements(file: DataFile, reject: BadRowHandler) -> Iterator[JsonRow]:
             return
         try:
             _, end = decoder.raw_decode(text, start)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             problem = f"element {number:,} is not valid JSON, or has over {MAX_LINE_LENGTH:,} characters"
             raise UnreadableTable(f"{file.name}: {problem}; export an array of objects, or one per line") from None
 

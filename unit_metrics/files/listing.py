@@ -35,7 +35,7 @@ class DataFile:
     """A file on disk, or in a bucket."""
 
     name: str
-    bucket: "BucketFiles | None" = None
+    bucket: BucketFiles | None = None
 
     @contextmanager
     def open(self) -> Iterator[BinaryIO]:
@@ -86,7 +86,7 @@ def find_files(path: str) -> list[DataFile]:
     return [DataFile(name, bucket) for name in names]
 
 
-def _match(pattern: str, bucket: "BucketFiles | None") -> list[str]:
+def _match(pattern: str, bucket: BucketFiles | None) -> list[str]:
     try:
         if bucket:
             return [name for name in bucket.glob(pattern) if bucket.info(name)["size"]]
@@ -100,14 +100,14 @@ def _match(pattern: str, bucket: "BucketFiles | None") -> list[str]:
         raise UnreadableTable(f"{pattern} cannot be read: {error.strerror}") from None
 
 
-def _contains(folder: str, pattern: str, bucket: "BucketFiles | None") -> bool:
+def _contains(folder: str, pattern: str, bucket: BucketFiles | None) -> bool:
     if bucket is None:
         folder = glob.escape(folder)
     elif "*" in folder:
         return False
     try:
         return bool(_match(f"{folder}/{pattern}", bucket))
-    except (StorageUnavailable, UnreadableTable):  # the user may only have access to the table's folder
+    except StorageUnavailable, UnreadableTable:  # the user may only have access to the table's folder
         return False
 
 
@@ -118,7 +118,7 @@ def _is_temporary(name: str, pattern: str) -> bool:
     return len(temporary) > len(named)
 
 
-def _drop_replaced_files(names: Sequence[str], bucket: "BucketFiles | None") -> list[str]:
+def _drop_replaced_files(names: Sequence[str], bucket: BucketFiles | None) -> list[str]:
     """Return only the current files. Table formats keep replaced files in the same folders."""
     paths = {name: name if bucket else str(Path(name).absolute()) for name in names}
     for folder in sorted({folder for path in paths.values() for folder in _table_roots(path)}):
@@ -146,7 +146,7 @@ def _table_roots(name: str) -> Iterator[str]:
         yield folder
 
 
-def _delta_files(folder: str, bucket: "BucketFiles | None", existing: set[str]) -> set[str]:
+def _delta_files(folder: str, bucket: BucketFiles | None, existing: set[str]) -> set[str]:
     """Return the files of the newest version of a Delta table."""
     try:
         from deltalake import DeltaTable  # noqa: PLC0415 - an extra
@@ -172,7 +172,7 @@ def _delta_files(folder: str, bucket: "BucketFiles | None", existing: set[str]) 
     return current
 
 
-def _open_bucket(path: str) -> "BucketFiles":
+def _open_bucket(path: str) -> BucketFiles:
     root = _BUCKET.match(path)
     if root is None:
         raise UnreadableTable(f"{path} is not a supported location; name a file, or s3://…, gs://… or az://…")

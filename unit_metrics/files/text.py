@@ -20,7 +20,7 @@ _WORKBOOKS: Final = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _ESCAPED_BYTE: Final = re.compile("[\udc80-\udcff]")
 
 
-def read_lines(file: DataFile) -> Generator[str, None, None]:
+def read_lines(file: DataFile) -> Generator[str]:
     """Yield the lines, each ending in a line feed except perhaps the last."""
     with _open_text(file) as text:
         for number, line in enumerate(iter(partial(text.readline, MAX_LINE_LENGTH + 1), ""), 1):
@@ -31,7 +31,7 @@ def read_lines(file: DataFile) -> Generator[str, None, None]:
             yield line.removeprefix("\ufeff")  # concatenated files have several byte order marks
 
 
-def read_pieces(file: DataFile) -> Generator[str, None, None]:
+def read_pieces(file: DataFile) -> Generator[str]:
     """Yield the text in pieces of any length, for formats that have no lines."""
     with _open_text(file) as text:
         yield from iter(partial(text.read, MAX_LINE_LENGTH), "")

@@ -60,7 +60,7 @@ class ValueSketch:
         used_buckets = np.count_nonzero(self.lowest < 1)
         return round(float(used_buckets / self.lowest.mean()))
 
-    def __add__(self, other: "ValueSketch") -> "ValueSketch":
+    def __add__(self, other: ValueSketch) -> ValueSketch:
         return ValueSketch(self.uses + other.uses, np.minimum(self.lowest, other.lowest))
 
 

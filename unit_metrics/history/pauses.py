@@ -76,7 +76,7 @@ def find_reassignment(
     tolerated = (usual_share + _TOLERATED_MOVES) * fewest_returns
     chance = _STANDARD_ERRORS * np.sqrt(tolerated + 1)  # three moves prove nothing, however few are expected
     reassigned = np.flatnonzero(fewest_moves > tolerated + chance)
-    return stretches[reassigned[-1]].since if len(reassigned) else 0
+    return stretches[int(reassigned[-1])].since if len(reassigned) else 0
 
 
 def _find_unsplit_times(traffic: TrafficCounts, control: str) -> Iterator[TimeSpan]:

@@ -89,7 +89,7 @@ class _TestedFlag:
     """Whether facts cannot stand in for the events of every metric."""
 
     @classmethod
-    def read(cls, file: Contract, store: ContractStore, manifests: Sequence[Manifest]) -> "_TestedFlag":
+    def read(cls, file: Contract, store: ContractStore, manifests: Sequence[Manifest]) -> _TestedFlag:
         planned = PlannedFlag(file, store.steps.read(file.flag_key)) if file.plan else None
         contract = planned.contract() if planned else file
 

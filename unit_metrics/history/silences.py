@@ -47,7 +47,7 @@ def find_silences(trials: Integers, hits: Integers) -> list[slice]:
     share = (trials_before[ends] - trials_before[starts]) / max(trials_before[-1], 1)
 
     is_silence = has_stopped(_surprisal(share, hits.sum()))
-    return [*map(slice, starts[is_silence].tolist(), ends[is_silence].tolist())]
+    return [*map(slice, starts[is_silence].tolist(), ends[is_silence].tolist(), strict=True)]
 
 
 def find_one_sided_silences(
@@ -80,7 +80,7 @@ def find_stops(trials: Integers, hits: Integers, burst: float) -> list[slice]:
     share = length / np.maximum(trials_before[ends] - trials_before[earlier], 1)
 
     is_stop = has_stopped(_surprisal(share, hits_before[starts] - hits_before[earlier]), burst=burst)
-    return [*map(slice, starts[is_stop].tolist(), ends[is_stop].tolist())]
+    return [*map(slice, starts[is_stop].tolist(), ends[is_stop].tolist(), strict=True)]
 
 
 def _runs_without(hits: Integers) -> tuple[Integers, Integers]:
@@ -92,7 +92,7 @@ def running_total(counts: Integers) -> Integers:
     return np.concatenate([[0], np.cumsum(counts)])
 
 
-def _surprisal(share: npt.NDArray[np.float64], hits: Integers | np.int64) -> npt.NDArray[np.float64]:
+def _surprisal(share: npt.NDArray[np.float64] | float, hits: Integers | np.int64) -> npt.NDArray[np.float64]:
     """Return -log of the probability that randomly placed hits all miss a given `share` of the trials.
 
     For a small share, this equals the expected number of hits.

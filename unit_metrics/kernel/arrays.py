@@ -38,7 +38,7 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
         hashes = hash_texts(array.dictionary).take(array.indices.fill_null(0).to_numpy())
     else:
         hashes = unit_hashes(array).view(np.int64)
-    return np.where(array.is_valid(), hashes, 0) if array.null_count else hashes
+    return np.asarray(np.where(array.is_valid(), hashes, 0) if array.null_count else hashes)
 
 
 def find_hashes(wanted: Integers, hashes: Integers) -> Integers:

@@ -125,7 +125,7 @@ class CallEvents(Attempts, CallOutcomes):
 
         if CallMark.UNKNOWN_MODEL.is_in(attempts.marks).any():
             planned_at = np.where(CallMark.PLANNED_MODEL.is_in(marks), time, NEVER)
-            planned_since = min_by_group(planned_at, variation, variation.max() + 1)
+            planned_since = min_by_group(planned_at, variation, int(variation.max()) + 1)
             attempts.marks = mark_other_models(attempts.marks, attempts.time, planned_since[attempts.variation])
         return rows, attempts
 

@@ -80,7 +80,7 @@ class TimedOutcomes(EventRows):
     """Whether the cost and the tokens are the totals of several calls."""
 
     @staticmethod
-    def of_outcomes(rows: EventRows, outcomes: pa.Table) -> "TimedOutcomes":
+    def of_outcomes(rows: EventRows, outcomes: pa.Table) -> TimedOutcomes:
         """Return a row for each outcome with the `TIMED_COLUMNS`, given its time, unit and variation."""
         names = DictionaryColumn.encode(outcomes["event"])
         call_id, is_from_client = hash_call_ids(outcomes["event_id"], names, np.ones(len(rows), bool))
@@ -271,7 +271,7 @@ def hash_call_ids(
 
     others = np.flatnonzero(is_outcome & ~is_from_client)
     relayed = others[is_set(pc.match_substring(ids.take(others), "#"))]
-    for code in np.unique(names.codes[relayed]):
+    for code in np.unique(names.codes[relayed]).tolist():
         rows = relayed[names.codes[relayed] == code]
         hashes[rows] = hash_ids(pc.replace_substring(ids.take(rows), f"#{names.values[code]}", ""))
     return hashes, is_from_client
@@ -320,7 +320,8 @@ def _find_nearest(
         is_possible &= (age >= -ALLOWED_EARLINESS) & (age <= MAX_DURATION)
     is_too_late = age < -ALLOWED_EARLINESS  # such an attempt is taken only if there is no other
     before, after = np.where(is_possible, np.abs(began - start) + is_too_late * (NEVER // 2), NEVER)
-    return np.where(is_possible.any(axis=0), np.where(before <= after, *neighbours), -1)
+    nearest: Integers = np.where(is_possible.any(axis=0), np.where(before <= after, *neighbours), -1)
+    return nearest
 
 
 def _owners(events: EventRows) -> Integers:

@@ -73,7 +73,7 @@ class Attempts(EventRows):
     """Orders simultaneous attempts, so that no result depends on the order of the rows."""
 
     @staticmethod
-    def of_exposures(rows: EventRows, exposures: pa.Table) -> "Attempts":
+    def of_exposures(rows: EventRows, exposures: pa.Table) -> Attempts:
         """Return an attempt for each exposure with the `ATTEMPT_COLUMNS`, given its time, unit and variation."""
         return Attempts(
             time=rows.time,

@@ -32,7 +32,7 @@ class EventRows:
         return len(self.time)
 
     @classmethod
-    def select(cls, events: "EventRows", rows: Integers) -> Self:
+    def select(cls, events: EventRows, rows: Integers) -> Self:
         """Return some rows of a table that has the columns of this class, and possibly more."""
         return cls(**{column.name: getattr(events, column.name).take(rows) for column in fields(cls)})
 

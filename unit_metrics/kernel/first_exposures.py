@@ -52,7 +52,7 @@ class FirstExposures:
 
     @cached_property
     def time(self) -> Integers:
-        return self.calls["time"][self.positions]
+        return np.asarray(self.calls["time"][self.positions])
 
     def columns(self) -> dict[str, pa.ChunkedArray]:
         """Return the columns that the entries take from their calls."""

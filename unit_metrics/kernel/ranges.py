@@ -45,7 +45,7 @@ class UnitEvents:
         column = self.table[name]
         return is_set(column.is_valid()).take(self.rows) if column.null_count else np.ones(len(self.rows), bool)
 
-    def without(self, is_dropped: Booleans) -> "UnitEvents":
+    def without(self, is_dropped: Booleans) -> UnitEvents:
         if not is_dropped.any():
             return self
         kept = np.flatnonzero(~is_dropped)
@@ -99,7 +99,7 @@ class EventRanges:
     def sizes(self) -> Counts:
         return (self.stop - self.start).astype(np.int32)
 
-    def among(self, is_kept: Booleans) -> "EventRanges":
+    def among(self, is_kept: Booleans) -> EventRanges:
         """Return the same ranges for a filtered column, `column[is_kept]`."""
         if is_kept.all():
             return self
@@ -120,7 +120,7 @@ class EventRanges:
         return np.asarray(before.take(self.stop) - before.take(self.start))
 
     @cached_property
-    def _empty(self) -> "EventRanges":
+    def _empty(self) -> EventRanges:
         """An empty range for each entry. Most incidents never occur, so their counts share one array of zeros."""
         zeros = np.zeros(len(self.start), np.int64)
         return EventRanges(zeros, zeros)
@@ -157,7 +157,7 @@ def first_rows(groups: Integers, count: int, *order: npt.NDArray[np.integer]) ->
         row_groups = groups[rows]
         rows = rows[values == min_by_group(values, row_groups, count)[row_groups]]
 
-    first = np.full(count, -1)
+    first: Integers = np.full(count, -1)
     first[groups[rows]] = rows
     return first[first >= 0]
 

@@ -19,7 +19,7 @@ class TimeSpan(NamedTuple):
     def contains(self, times: Integers) -> Booleans:
         return (times >= self.since) & (times < self.until)
 
-    def intersection(self, other: "TimeSpan") -> "TimeSpan":
+    def intersection(self, other: TimeSpan) -> TimeSpan:
         """Return the overlap of two spans, which may be empty."""
         return TimeSpan(max(self.since, other.since), min(self.until, other.until))
 
@@ -28,7 +28,7 @@ class TimeSpan(NamedTuple):
         return max(self.until - self.since, 0)
 
     @property
-    def newer_half(self) -> "TimeSpan":
+    def newer_half(self) -> TimeSpan:
         return TimeSpan((self.since + self.until) // 2, self.until)
 
 

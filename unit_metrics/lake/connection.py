@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import duckdb
 import pyarrow as pa
@@ -41,8 +41,6 @@ from unit_metrics.lake.segment_rows import COLUMNS
 from unit_metrics.lake.templates import render
 from unit_metrics.lake.view_tables import contract_rows, manifest_tables, range_table
 from unit_metrics.lake.warehouse_views import add_tables
-
-_T = TypeVar("_T")
 
 OpenEventsOf = Callable[[frozenset[str]], OpenEvents]
 """Returns the open events of at least these flags."""
@@ -160,9 +158,9 @@ def _files_query(location: str, table: str, snapshot: LakeSnapshot, files: Seque
     return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
 
 
-def query_snapshot_tables(
-    location: str, snapshot: LakeSnapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
-) -> _T:
+def query_snapshot_tables[T](
+    location: str, snapshot: LakeSnapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], T]
+) -> T:
     """Return the result of `read` on a connection of its own, which has only these tables."""
     with closing(_open_database(location, snapshot)) as connection, closed_on_error(connection, location):
         for table in tables:

@@ -26,7 +26,7 @@ def hash_ids(ids: pa.Array) -> Hashes:
         database, query = _prepare()
         with database.cursor() as cursor:
             hashes = cursor.execute(query).fetchnumpy()["hash"]
-    return np.where(ids.is_valid(), hashes, 0) if ids.null_count else hashes
+    return np.asarray(np.where(ids.is_valid(), hashes, 0) if ids.null_count else hashes)
 
 
 @cache

@@ -145,7 +145,8 @@ def _read_step_events(events: pa.Table) -> dict[str, Any]:
 def _find_steps(events: pa.Table) -> pa.Table:
     variation = DictionaryColumn.encode(events["variation_name"])
     is_bill = variation.where(lambda name: name is None)
-    columns = _as_arrays(events) | {"variation": np.where(is_bill, ANY_VARIATION, variation.codes)}
+    columns = _as_arrays(events)
+    columns["variation"] = np.where(is_bill, ANY_VARIATION, variation.codes)
     attempts = Attempts(**{column.name: columns[column.name] for column in fields(Attempts)})
     outcomes = TimedOutcomes(**{column.name: columns[column.name] for column in fields(TimedOutcomes)})
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from types import SimpleNamespace
-from typing import Final, TypeVar
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -12,8 +12,6 @@ from pyarrow.fs import LocalFileSystem
 
 from sinks.snapshot import LakeSnapshot
 from unit_metrics.lake.batches import combine_batches
-
-_Key = TypeVar("_Key", bound=str | None)
 
 _PLAIN_VALUES: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.float64()}))
 
@@ -103,7 +101,9 @@ def dataset_by_experiment(
     return LazyDataset(schema, compute)
 
 
-def matching_keys(schema: pa.Schema, name: str, keys: Iterable[_Key], condition: pc.Expression) -> list[_Key]:
+def matching_keys[Key: str | None](
+    schema: pa.Schema, name: str, keys: Iterable[Key], condition: pc.Expression
+) -> list[Key]:
     """Return the values of the column `name` that a query's filter allows, out of `keys`.
 
     Asks Arrow which partitions it would read if each had one of the keys. No file is opened.

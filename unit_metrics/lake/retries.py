@@ -3,7 +3,7 @@
 import time
 from collections import Counter
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from contracts.errors import FilesReplaced
 from sinks.storage.shared_reads import stop_sharing
@@ -16,8 +16,6 @@ PAUSE_S: Final = 0.5
 
 PATIENCE_S: Final = 900.0
 """How long to keep retrying. Workers compact partitions in turn for minutes, and each compaction can fail a query."""
-
-_T = TypeVar("_T")
 
 
 class CompactionRetries:
@@ -37,7 +35,7 @@ class CompactionRetries:
         time.sleep(PAUSE_S)
 
 
-def retry_on_compaction(read: Callable[[], _T], clock: Callable[[], float] = time.monotonic) -> _T:
+def retry_on_compaction[T](read: Callable[[], T], clock: Callable[[], float] = time.monotonic) -> T:
     """Return the result of `read`, calling it again whenever it raises `FilesReplaced`."""
     retries = CompactionRetries(clock)
     while True:

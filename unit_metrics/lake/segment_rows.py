@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -15,8 +15,6 @@ from sinks.formats.segments import SegmentReader, open_segment
 from sinks.snapshot import LakeSnapshot, missing_error
 from sinks.storage import Storage, parallel_map
 from unit_metrics.lake.batches import combine_batches
-
-_T = TypeVar("_T")
 
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 
@@ -163,7 +161,7 @@ def _open_segments(
         yield QueryableSegment(file, open_segment(file, source), generation, manifest.partition)
 
 
-def _fetch_ahead(fetch: Callable[[SegmentRef], _T], segments: Sequence[SegmentRef]) -> Iterator[_T]:
+def _fetch_ahead[T](fetch: Callable[[SegmentRef], T], segments: Sequence[SegmentRef]) -> Iterator[T]:
     """Yield what `fetch` returns for each segment. It is called for a few segments at a time, in parallel."""
     group: list[SegmentRef] = []
     for segment in segments:

@@ -58,7 +58,7 @@ class TableFileReader:
                     columns = sorted({column for kind in kinds for column in by_kind[kind]})
                     yield from self._read_within_snapshot(group, columns).to_batches()
 
-    def _read_within_snapshot(self, group: "_RowGroup", columns: list[str]) -> pa.Table:
+    def _read_within_snapshot(self, group: _RowGroup, columns: list[str]) -> pa.Table:
         rows = group.read(columns)
         if not self.snapshot.end_offsets:
             return rows
@@ -74,7 +74,7 @@ class TableFileReader:
         )
 
     @cached_property
-    def _bucket(self) -> "BucketFiles":
+    def _bucket(self) -> BucketFiles:
         """Downloads only the ranges that are read, and shares its cache with DuckDB's queries."""
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 

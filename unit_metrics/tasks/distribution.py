@@ -1,7 +1,7 @@
 """Quantiles of weighted values, from a summary that merges across slices and does not grow with their number."""
 
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -48,7 +48,7 @@ class WeightedDistribution:
         distinct, counts, totals = _tally(values, weights)
         return cls(distinct, distinct, counts, totals, weight_range, float(np.square(weights).sum()))
 
-    def compact(self) -> "WeightedDistribution":
+    def compact(self) -> WeightedDistribution:
         """Combine the buckets of equal values, and of close values if there are more than `MAX_EXACT_VALUES`."""
         is_first = is_run_start(self.lowest)
         is_exact = np.count_nonzero(is_first) <= MAX_EXACT_VALUES and np.array_equal(self.lowest, self.highest)
@@ -64,7 +64,7 @@ class WeightedDistribution:
             self.squared_weights,
         )
 
-    def __add__(self, other: "WeightedDistribution") -> "WeightedDistribution":
+    def __add__(self, other: WeightedDistribution) -> WeightedDistribution:
         lowest = np.concatenate([self.lowest, other.lowest])
         order = np.argsort(lowest, kind="stable")  # merges the two sorted halves in linear time
         return WeightedDistribution(
@@ -124,7 +124,7 @@ class WeightedDistribution:
         return np.asarray(self.lowest[buckets] + width * rank_in_bucket / np.maximum(counts - 1, 1))
 
 
-def _tally(values: npt.NDArray[np.number], weights: Floats | None) -> tuple[Floats, Integers, Floats]:
+def _tally(values: npt.NDArray[Any], weights: Floats | None) -> tuple[Floats, Integers, Floats]:
     """Return the distinct values in ascending order, with the number and the total weight of each. None weighs 1."""
     if np.can_cast(values.dtype, np.uint16):  # such as latencies in ms; counting takes a quarter of the time of sorting
         counts = np.bincount(values)

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack
-from typing import Any, Final, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self
 
 from unit_metrics.tasks.limits import usable_memory
 
@@ -20,16 +20,13 @@ class Closable(Protocol):
     def close(self) -> None: ...
 
 
-_Result = TypeVar("_Result")
-
-
 class Engine(Protocol):
     """Runs a function on several inputs at the same time. The function, its inputs and its results must be picklable.
 
     An engine may run a task twice, as when a machine fails. Both methods raise the error of the first task that fails.
     """
 
-    def run(self, function: Callable[[Any], _Result], inputs: Sequence[object]) -> Iterator[_Result]:
+    def run[Result](self, function: Callable[[Any], Result], inputs: Sequence[object]) -> Iterator[Result]:
         """Yield the result for each input, in the order of the inputs."""
 
     def keep(self, function: Callable[[Any], Closable], inputs: Sequence[object]) -> Iterator[object]:
@@ -57,13 +54,13 @@ class LocalEngine:
         self._pool.shutdown(wait=error_type is None, cancel_futures=True)  # Ctrl-C must not wait for running tasks
         self._kept.close()
 
-    def run(self, function: Callable[[Any], _Result], inputs: Sequence[object]) -> Iterator[_Result]:
+    def run[Result](self, function: Callable[[Any], Result], inputs: Sequence[object]) -> Iterator[Result]:
         if len(inputs) == 1:
             yield function(inputs[0])
             return
 
         # `Executor.map` would submit all tasks at once, and their results would pile up behind one slow task.
-        submitted = deque[Future[_Result]]()
+        submitted = deque[Future[Result]]()
         for task_input in inputs:
             if len(submitted) == _MAX_SUBMITTED:
                 yield submitted.popleft().result()

@@ -4,9 +4,7 @@ import asyncio
 import sys
 from collections.abc import Coroutine
 from threading import Thread, current_thread
-from typing import Any, TypeVar
-
-_Result = TypeVar("_Result")
+from typing import Any
 
 
 class EventLoopThread:
@@ -18,7 +16,7 @@ class EventLoopThread:
         self._thread = Thread(target=self._serve, name="event loop", daemon=True)
         self._thread.start()
 
-    def run(self, coroutine: Coroutine[Any, Any, _Result]) -> _Result:
+    def run[Result](self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """Return the result of a coroutine, or raise its error."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 

@@ -1,9 +1,6 @@
 """Reports how far a long read has come."""
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
-
-_Result = TypeVar("_Result")
 
 Progress = Callable[[str, float | None], None]
 """Takes the name of the current step, and the share of it that is done if that is known."""
@@ -13,7 +10,7 @@ def no_progress(step: str, share: float | None) -> None:
     """Report nothing."""
 
 
-def report_each(results: Iterable[_Result], count: int, progress: Progress, step: str) -> Iterator[_Result]:
+def report_each[Result](results: Iterable[Result], count: int, progress: Progress, step: str) -> Iterator[Result]:
     """Yield the results of a step, of which there are `count`, and report the share that has finished."""
     progress(step, 0 if count > 1 else None)
     for finished, result in enumerate(results, 1):

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self
 
 import duckdb
 
@@ -19,8 +19,6 @@ from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress, report_each
 from unit_metrics.tasks.same_files import TableFiles, check_table_files, explain_other_lake, list_table_files
-
-_Result = TypeVar("_Result")
 
 ROWS_PER_PART: Final = 1_500_000
 """Partitions are combined until they have this many rows, because opening a part takes as long as 100,000 rows."""
@@ -68,11 +66,11 @@ class LakePart(LakeSource):
         return replace(self, snapshot=with_newer_files(open_storage(self.location), self.snapshot, longest_window))
 
 
-class PartTask(NamedTuple, Generic[_Result]):
+class PartTask[Result](NamedTuple):
     """A part, and the function to call with its records."""
 
     part: LakePart
-    function: Callable[[LakeRecords], _Result]
+    function: Callable[[LakeRecords], Result]
 
 
 @dataclass(frozen=True)
@@ -147,11 +145,11 @@ class SnapshotReader:
         """Run a query on each part, and return the rows of all parts."""
         return [row for rows in self.map(partial(_fetch_rows, sql, parameters)) for row in rows]
 
-    def map(self, function: Callable[[LakeRecords], _Result], step: str = "") -> list[_Result]:
+    def map[Result](self, function: Callable[[LakeRecords], Result], step: str = "") -> list[Result]:
         """Return the result of a function on the records of each part. `step` is the name to show as progress."""
         return self._finish(self.stream(function), step, len(self.parts))
 
-    def stream(self, function: Callable[[LakeRecords], _Result]) -> Iterator[_Result]:
+    def stream[Result](self, function: Callable[[LakeRecords], Result]) -> Iterator[Result]:
         """Like `map`, but yield one result after the other. Use it for results that are too large to be kept."""
         tasks = [PartTask(part, function) for part in self.parts]
         return self.engine.run(partial(_run_task, len(tasks)), tasks)
@@ -160,11 +158,11 @@ class SnapshotReader:
         """Run tasks, and return handles of their results; see `Engine.keep`."""
         return self._finish(self.engine.keep(partial(_run_task, len(tasks)), tasks), step, len(tasks))
 
-    def _finish(self, results: Iterable[_Result], step: str, count: int) -> list[_Result]:
+    def _finish[Result](self, results: Iterable[Result], step: str, count: int) -> list[Result]:
         return [*report_each(results, count, self.progress, step)] if step else [*results]
 
 
-def _run_task(task_count: int, task: PartTask[_Result]) -> _Result:
+def _run_task[Result](task_count: int, task: PartTask[Result]) -> Result:
     """Call a task's function with the records of its part. The `task_count` tasks share the machine's cores.
 
     If workers have replaced the part's files, only this task starts again. A long readout would otherwise never end.
@@ -173,7 +171,7 @@ def _run_task(task_count: int, task: PartTask[_Result]) -> _Result:
     if part.opened is not None and task_count == 1:
         return function(part.opened)
 
-    def run(current: LakePart) -> _Result:
+    def run(current: LakePart) -> Result:
         with translated_errors(part.location), closing(current.open(task_count)) as records:
             return function(records)
 

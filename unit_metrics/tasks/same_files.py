@@ -46,7 +46,7 @@ def explain_other_lake(location: str, snapshot: LakeSnapshot) -> Iterator[None]:
     """
     try:
         yield
-    except (LakeError, FileNotFoundError):
+    except LakeError, FileNotFoundError:
         if _has_snapshot(location, snapshot):
             raise
         raise StorageUnavailable(

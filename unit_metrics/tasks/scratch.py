@@ -5,12 +5,10 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from mmap import ACCESS_READ, MADV_DONTNEED, mmap
 from tempfile import TemporaryFile
-from typing import IO, Any, Final, Generic, NamedTuple, TypeVar
+from typing import IO, Any, Final, NamedTuple
 
 from sinks.storage.temporary import translate_temporary_file_errors
 from unit_metrics.tasks.limits import DISK
-
-_Block = TypeVar("_Block")
 
 _MAX_BYTES_IN_MEMORY: Final = 2 * 2**20
 """A smaller block stays in memory, so that a small readout needs no file."""
@@ -28,13 +26,13 @@ class _StoredBlock(NamedTuple):
         return pickle.loads(self.pickled, buffers=[file[array] for array in self.arrays])  # noqa: S301 - our own
 
 
-class ScratchBlocks(Generic[_Block]):
+class ScratchBlocks[Block]:
     """A sequence of blocks whose arrays are in a memory-mapped file. Only the block in use takes memory.
 
     The file has no name, so it also disappears when the process is killed. A pickle of this class contains the blocks.
     """
 
-    def __init__(self, blocks: Iterable[_Block]) -> None:
+    def __init__(self, blocks: Iterable[Block]) -> None:
         """Store the blocks. Raises TemporaryFilesFailed."""
         with ExitStack() as resources:
             writer = _BlockWriter(resources)
@@ -45,14 +43,12 @@ class ScratchBlocks(Generic[_Block]):
             self._mapped = writer.map()
 
         file = memoryview(self._mapped or b"")
-        self._blocks: list[_Block] = [
-            block.load(file) if isinstance(block, _StoredBlock) else block for block in stored
-        ]
+        self._blocks: list[Block] = [block.load(file) if isinstance(block, _StoredBlock) else block for block in stored]
 
     def __len__(self) -> int:
         return len(self._blocks)
 
-    def __iter__(self) -> Iterator[_Block]:
+    def __iter__(self) -> Iterator[Block]:
         for block in self._blocks:
             try:
                 yield block
@@ -81,7 +77,7 @@ class _BlockWriter:
     def size(self) -> int:
         return self._file.tell() if self._file else 0
 
-    def store(self, block: _Block) -> _Block | _StoredBlock:
+    def store[Block](self, block: Block) -> Block | _StoredBlock:
         buffers: list[pickle.PickleBuffer] = []
         pickled = pickle.dumps(block, protocol=5, buffer_callback=buffers.append)
         arrays = [buffer.raw() for buffer in buffers]

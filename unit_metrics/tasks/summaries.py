@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import reduce
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -11,10 +11,8 @@ import numpy.typing as npt
 from contracts.durations import Duration
 from sinks.formats.arrays import Integers, is_run_start
 
-_Summary = TypeVar("_Summary")
 
-
-def merge_all(summaries: Iterable[_Summary]) -> _Summary:
+def merge_all[Summary](summaries: Iterable[Summary]) -> Summary:
     """Merge at least one summary. See `merge`."""
     return reduce(merge, summaries)
 
@@ -44,7 +42,7 @@ class Extent:
     high: float
 
     @staticmethod
-    def of(numbers: npt.NDArray[np.number]) -> "Extent | None":
+    def of(numbers: npt.NDArray[np.number]) -> Extent | None:
         """Return the extent of an array; None if the array is empty."""
         return Extent(numbers.min().item(), numbers.max().item()) if len(numbers) else None
 
@@ -52,7 +50,7 @@ class Extent:
     def is_constant(self) -> bool:
         return self.low == self.high
 
-    def __add__(self, other: "Extent") -> "Extent":
+    def __add__(self, other: Extent) -> Extent:
         return Extent(min(self.low, other.low), max(self.high, other.high))
 
 
@@ -65,7 +63,7 @@ class TimeCounts:
     counts: Integers
 
     @staticmethod
-    def of(times: Integers, step: Duration) -> "TimeCounts":
+    def of(times: Integers, step: Duration) -> TimeCounts:
         """Count ascending times in steps of `step` µs."""
         steps = times // step
         first_rows = np.flatnonzero(is_run_start(steps))
@@ -81,7 +79,7 @@ class TimeCounts:
         counts[np.searchsorted(starts, self.starts)] = self.counts
         return counts
 
-    def __add__(self, other: "TimeCounts") -> "TimeCounts":
+    def __add__(self, other: TimeCounts) -> TimeCounts:
         starts = np.concatenate([self.starts, other.starts])
         order = np.argsort(starts, kind="stable")  # merges the two sorted halves in linear time
         starts = starts[order]

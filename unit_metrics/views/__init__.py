@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 import duckdb
 
@@ -40,8 +39,6 @@ from unit_metrics.tasks.reader import LakePart, SnapshotReader
 from unit_metrics.views.comparison import create_comparison_views
 from unit_metrics.views.surplus_copies import create_surplus_copies
 from unit_metrics.views.units import create_unit_views
-
-_T = TypeVar("_T")
 
 AddViews = Callable[[duckdb.DuckDBPyConnection, LakePart], None]
 """Creates views that need code of a higher package, on the connection's snapshot."""
@@ -104,20 +101,20 @@ def count_unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
 
 
 @contextmanager
-def read_with_retries(
+def read_with_retries[T](
     lake: str | Path,
-    read: Callable[[duckdb.DuckDBPyConnection], _T],
+    read: Callable[[duckdb.DuckDBPyConnection], T],
     *,
     flag: str | None = None,
     flag_views: bool = True,
     add_views: AddViews | None = None,
-) -> Iterator[_T]:
+) -> Iterator[T]:
     """Yield the result of `read` on a connection to the lake, which is closed after the block.
 
     Reads again if a compaction replaces files meanwhile. Raises the errors of `connect` and `translate_query_error`.
     """
 
-    def attempt() -> tuple[duckdb.DuckDBPyConnection, _T]:
+    def attempt() -> tuple[duckdb.DuckDBPyConnection, T]:
         connection = connect(lake, flag=flag, flag_views=flag_views, add_views=add_views)
         with closed_on_error(connection, lake):
             return connection, read(connection)
@@ -127,17 +124,17 @@ def read_with_retries(
         yield result
 
 
-def read_experiment(  # noqa: PLR0913 - options
+def read_experiment[T](  # noqa: PLR0913 - options
     lake: str | Path,
     flag: str,
-    read: Callable[[SnapshotReader, ExperimentHistory], _T],
+    read: Callable[[SnapshotReader, ExperimentHistory], T],
     *,
     experiment: str | None = None,
     checkpoints: Mapping[int, int] | None = None,
     newer: Contract | None = None,
     open_engine: OpenEngine = LocalEngine,
     progress: Progress = no_progress,
-) -> _T:
+) -> T:
     """Return the result of `read` on the named or the newest experiment of a flag. Retries after a compaction.
 
     `newer` is a flag file that no worker has read yet. Raises UnknownExperiment, and the errors of `read_with_retries`.
@@ -145,7 +142,7 @@ def read_experiment(  # noqa: PLR0913 - options
     location, storage = _open_lake(lake)
     new_metrics = newer.plain_metrics if newer else []
 
-    def attempt() -> _T:
+    def attempt() -> T:
         snapshot = list_snapshot(storage, flag, longest_window_of(newer) if newer else 0)
         whole = LakePart(location, snapshot, checkpoints, new_metrics)
         with open_experiment(whole, experiment, newer, open_engine, progress) as (reader, history):
@@ -154,7 +151,7 @@ def read_experiment(  # noqa: PLR0913 - options
     return retry_on_compaction(attempt)
 
 
-def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], selection: TableSelection) -> _T:
+def query_tables[T](lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], T], selection: TableSelection) -> T:
     """Return the result of `read` on a connection that has only the selected tables. Retries after a compaction."""
     location, storage = _open_lake(lake)
 
@@ -163,14 +160,16 @@ def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _
     )
 
 
-def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], unit: str, add_views: AddViews) -> _T:
+def query_unit[T](
+    lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], T], unit: str, add_views: AddViews
+) -> T:
     """Return the result of `read` on a connection that has all records of a unit, but few other records.
 
     Retries after a compaction.
     """
     location, storage = _open_lake(lake)
 
-    def attempt() -> _T:
+    def attempt() -> T:
         part = LakePart(location, snapshot_of_unit(storage, unit))
         connection = connect_to_snapshot(part)
         with closing(connection), closed_on_error(connection, location):

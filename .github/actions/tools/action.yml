@@ -1,9 +1,9 @@
 name: Tools
-description: Adds Python 3.11, micromamba and other programs to PATH. The runner has Java, Maven, Go, Chromium and Docker.
+description: Adds Python, Java, Node.js, micromamba and other programs to PATH. The runner has Maven, Go, Chromium and Docker.
 inputs:
   programs:
     description: The other programs, as packages of conda-forge.
-    default: nodejs=22 minio-server
+    default: minio-server
 runs:
   using: composite
   steps:
@@ -11,7 +11,7 @@ runs:
       uses: mamba-org/setup-micromamba@v3.0.0
       with:
         environment-name: tools
-        create-args: --channel conda-forge python=3.11 ${{ inputs.programs }}
+        create-args: --channel conda-forge python=3.14 openjdk=25 nodejs=26 ${{ inputs.programs }}
         init-shell: none
     - run: echo "$TOOLS/bin" >> "$GITHUB_PATH"
       shell: bash

@@ -33,6 +33,6 @@ class Arguments:
     facts: str
 
     @classmethod
-    def read(cls) -> "Arguments":
+    def read(cls) -> Arguments:
         """Read the command line."""
         return cls(*sys.argv[1:4])

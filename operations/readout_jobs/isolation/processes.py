@@ -20,7 +20,7 @@ from multiprocessing import Pipe
 from pathlib import Path
 from queue import LifoQueue
 from tempfile import mkdtemp
-from typing import Final, TypeVar
+from typing import Final
 
 from contracts.errors import EvidenceError, ReadoutAborted
 from operations.readout_jobs.isolation.child import MODULE, Reply
@@ -44,9 +44,8 @@ _MAX_STALL_S: Final = 3_600
 _LOW_PRIORITY: Final = 10
 _STOPPING: Final = "the command is stopping"
 
-_T = TypeVar("_T")
 
-_busy: Final[set["_Child"]] = set()
+_busy: Final[set[_Child]] = set()
 """The children of this process that are computing a readout."""
 
 
@@ -72,7 +71,7 @@ class ReadoutProcesses:
         self.cpu_s = 0.0
         """The CPU time of all calls so far, including those that failed."""
 
-    def run(self, flag_key: str, function: Callable[[], _T]) -> _T:
+    def run[T](self, flag_key: str, function: Callable[[], T]) -> T:
         """Return the result of a picklable function, which reads a flag. Waits for a free child.
 
         The child shares the reads that the calling thread shares.
@@ -84,7 +83,7 @@ class ReadoutProcesses:
         if reply.error is None:
             if self._problems.pop(flag_key, None):
                 log.info("the readout of %s works again", flag_key)
-            value: _T = reply.value
+            value: T = reply.value
             return value
 
         problem = str(reply.error)
@@ -129,12 +128,12 @@ class ReadoutProcesses:
             self._idle.put(reusable)
         return reply
 
-    def _start(self) -> "_Child":
+    def _start(self) -> _Child:
         if self._is_stopped:
             raise ReadoutAborted(_STOPPING)
         return _Child(self._niceness, self._disk_limit)
 
-    def _await_reply(self, child: "_Child", function: Callable[[], object]) -> Reply:
+    def _await_reply(self, child: _Child, function: Callable[[], object]) -> Reply:
         """Send a function to a child, and return its reply. Raises ReadoutAborted if it dies or exceeds a limit."""
         child.progressed_at = time.monotonic()
         child.file_bytes = 0
@@ -145,11 +144,11 @@ class ReadoutProcesses:
             while not child.connection.poll(_CHECK_S):
                 self._check_limits(child)
             fields, child.cpu_s = child.connection.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise ReadoutAborted(child.describe_death()) from None
         return Reply(*fields)
 
-    def _check_limits(self, child: "_Child") -> None:
+    def _check_limits(self, child: _Child) -> None:
         """Raise ReadoutAborted if a child must be killed. If memory or disk is short, that is the largest child."""
         if self._is_stopped:
             raise ReadoutAborted(_STOPPING)

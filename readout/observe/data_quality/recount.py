@@ -20,7 +20,7 @@ class _Doubts:
     example: tuple[int, str, str]
     """The entry time, the unit ID and the doubted ID of the first unit with a doubt."""
 
-    def __add__(self, other: "_Doubts") -> "_Doubts":
+    def __add__(self, other: _Doubts) -> _Doubts:
         return _Doubts(self.count + other.count, min(self.example, other.example))
 
 

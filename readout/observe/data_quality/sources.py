@@ -62,7 +62,7 @@ class _Members:
     of_largest: int
     largest_id: str
 
-    def __add__(self, other: "_Members") -> "_Members":
+    def __add__(self, other: _Members) -> _Members:
         larger = self if self.of_largest >= other.of_largest else other
         return replace(larger, total=self.total + other.total)
 

@@ -178,7 +178,7 @@ def _measure_without(sampler: MetricSampler, contributors: Sequence[_Contributor
     for contributor in contributors:
         distinct.setdefault((contributor.attribute, contributor.value, len(contributor.keys)), contributor)
     pairs = sampler.pairs([without_ids(contributor.column, contributor.keys) for contributor in distinct.values()])
-    return [*map(_as_influential, distinct.values(), pairs)]
+    return [*map(_as_influential, distinct.values(), pairs, strict=True)]
 
 
 def _as_influential(contributor: _Contributor, others: SamplePair) -> InfluentialUnit:

@@ -104,7 +104,7 @@ def find_large_shares(cohort: Cohort, amounts: ReadAmounts, columns: Sequence[Id
         [amount / total for amount in sums]
         for sums, total in zip(cohort.summarise(_sum_by_id, amounts, nominees), totals, strict=True)
     )
-    return LargeShares(dict(zip(nominees, map(ControlAndCandidate, control, candidate), strict=True)))
+    return LargeShares(dict(zip(nominees, map(ControlAndCandidate, control, candidate, strict=True), strict=True)))
 
 
 def without_ids(column: IdColumn, keys: Sequence[IdKey]) -> Subset:

@@ -81,7 +81,7 @@ class MetricSampler:
         """Return for each variation the sums of each subset."""
         return self.cohort.summarise(sum_subsets, self.values, self._weights, self.quantile, subsets)
 
-    def without(self, spans: Sequence[TimeSpan]) -> "MetricSampler":
+    def without(self, spans: Sequence[TimeSpan]) -> MetricSampler:
         """Leave out the units that entered in these spans."""
         return replace(self, values=partial(_values_outside, read_values=self.values, spans=spans))
 
@@ -96,7 +96,7 @@ class MetricSampler:
             # Some calls ran another route, so also sample the quantiles that bound those of the pure routes.
             bounds = self._sample_at(ControlAndCandidate(*self.undiluted), subsets, sums)
             samples = [
-                [*map(_with_undiluted_limits, variation_samples, variation_bounds)]
+                [*map(_with_undiluted_limits, variation_samples, variation_bounds, strict=True)]
                 for variation_samples, variation_bounds in zip(samples, bounds, strict=True)
             ]
 
@@ -104,7 +104,7 @@ class MetricSampler:
             [replace(sample, identified=identified) for sample in variation_samples]
             for variation_samples, identified in zip(samples, self.identified, strict=True)
         )
-        return [*map(ControlAndCandidate, control, candidate)]
+        return [*map(ControlAndCandidate, control, candidate, strict=True)]
 
     def _sample_at(
         self,

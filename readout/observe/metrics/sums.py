@@ -59,7 +59,7 @@ class RatioSums:
             is_mean=sizes is None,
         )
 
-    def __add__(self, other: "RatioSums") -> "RatioSums":
+    def __add__(self, other: RatioSums) -> RatioSums:
         """Merge the sums of two sets of units. Residuals can be added only once both refer to the merged ratio."""
         total = self.total + other.total
         size = self.size + other.size
@@ -154,7 +154,7 @@ class SampleSums(NamedTuple):
     """For a quantile: the values of the units, or of their calls."""
     has_calls: int = 0
     """Above 0 if `distribution` has the values of calls."""
-    parts: tuple["SampleSums", ...] = ()
+    parts: tuple[SampleSums, ...] = ()
     """The numerator and the denominator of a ratio."""
 
 

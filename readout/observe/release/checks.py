@@ -16,7 +16,7 @@ def read_check(storage: Storage, flag_key: str) -> ReleaseCheck:
     """Return the last check of a release. It is empty if there was none."""
     try:
         return msgspec.json.decode(storage.read(check_name(flag_key)), type=ReleaseCheck)
-    except (FileNotFoundError, ValueError):  # the next check replaces a damaged file
+    except FileNotFoundError, ValueError:  # the next check replaces a damaged file
         return ReleaseCheck()
 
 

@@ -147,7 +147,7 @@ def _share_without_route(population: ExperimentPopulation, variation: str) -> fl
     traffic = population.history.traffic
     is_compared = population.traffic_of(variation)
     is_unreported = traffic.route.where(lambda *report: not any(report))
-    return float(traffic.calls[is_compared & is_unreported].sum() / max(traffic.calls[is_compared].sum(), 1))
+    return float(traffic.calls[is_compared & is_unreported].sum() / traffic.calls[is_compared].sum().clip(1))
 
 
 def _quiet_days(population: ExperimentPopulation, variation: str) -> int:

@@ -70,7 +70,7 @@ class UnitLookup(NamedTuple):
     """How many records the lake has read."""
 
     @classmethod
-    def read(cls, lake: str | Path, unit: str, add_views: AddViews, progress: Progress = no_progress) -> "UnitLookup":
+    def read(cls, lake: str | Path, unit: str, add_views: AddViews, progress: Progress = no_progress) -> UnitLookup:
         """Find the rows of an ID. `add_views` must create `open_units`. Raises the errors of `connect`."""
         progress("Finding records", None)
         return query_unit(lake, partial(_find_unit, lake, unit), unit, add_views)

@@ -90,7 +90,7 @@ class Story:
         self.lab.storage.on_call = die
         try:
             self.lab.checkpoint(self.writer, close=self.rng.random() < 0.6)
-        except (Died, Fenced):
+        except Died, Fenced:
             self.lab.storage.on_call = lambda _operation, _name: None
             self.writer = self.lab.writer()
         finally:

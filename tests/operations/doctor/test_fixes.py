@@ -71,15 +71,15 @@ class Site:
     settings: Mapping[str, str] = field(default_factory=dict)
     now: int = NOW
 
-    def sending(self, fault: Callable[[Sent], Any]) -> "Site":
+    def sending(self, fault: Callable[[Sent], Any]) -> Site:
         return replace(self, faults=(*self.faults, fault))
 
-    def edited(self, pattern: str, text: str) -> "Site":
+    def edited(self, pattern: str, text: str) -> Site:
         edited, count = re.subn(pattern, text, self.files[0])
         assert count
         return replace(self, files=(edited, *self.files[1:]))
 
-    def after_step(self, kind: Any, share: float, at: int) -> "Site":
+    def after_step(self, kind: Any, share: float, at: int) -> Site:
         """Record a step of the release plan, as `evidence release` does."""
         file = load_contract(self.files[0], "route.yaml")
         moment = datetime.fromtimestamp(at / SECOND, UTC)

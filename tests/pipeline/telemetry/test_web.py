@@ -47,7 +47,8 @@ async def get(port: int, path: str, method: str = "GET") -> tuple[int, str, str]
             with urllib.request.urlopen(request, timeout=10) as answer:  # noqa: S310
                 return answer.status, answer.headers["Content-Type"], answer.read().decode()
         except urllib.error.HTTPError as error:
-            return error.code, error.headers["Content-Type"], error.read().decode()
+            with error:
+                return error.code, error.headers["Content-Type"], error.read().decode()
 
     return await asyncio.to_thread(ask)
 

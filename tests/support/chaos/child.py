@@ -104,7 +104,7 @@ def _fill(is_full: Callable[[], bool]) -> None:
     """Make writes fail as on a full disk while `is_full()`; half of the data is still written."""
     put = sinks.storage.local._write_all  # noqa: SLF001  # below it there is only the kernel
 
-    def put_what_fits(file: "FileIO", path: Path, piece: memoryview) -> None:
+    def put_what_fits(file: FileIO, path: Path, piece: memoryview) -> None:
         if not is_full():
             put(file, path, piece)
             return

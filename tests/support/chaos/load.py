@@ -89,7 +89,7 @@ class Expected:
     fates: Counter[str] = field(default_factory=Counter)
     items: set[str] = field(default_factory=set)
 
-    def add(self, other: "Expected") -> None:
+    def add(self, other: Expected) -> None:
         """Add the expected facts and fates of other messages."""
         self.facts += other.facts
         self.without |= other.without

@@ -62,7 +62,7 @@ class Plan:
         return {"CHAOS_POINT": self.point, "CHAOS_NTH": str(self.nth), "CHAOS_SIGNAL": self.signal.name}
 
     @classmethod
-    def from_environment(cls) -> "Plan | None":
+    def from_environment(cls) -> Plan | None:
         """Return the plan in the environment variables, or None."""
         point = os.environ.get("CHAOS_POINT")
         if point is None:

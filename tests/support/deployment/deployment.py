@@ -110,7 +110,7 @@ class Deployment:
         replicas: int = 1,
         flag: str = lab.FLAG,
         **more: Any,  # any field of Settings
-    ) -> "Deployment":
+    ) -> Deployment:
         """Create the flag file and the topics; further keywords are settings."""
         suffix = new_suffix()
         (home / "flags").mkdir(parents=True)
@@ -139,18 +139,18 @@ class Deployment:
         """The settings of its workers."""
         return Settings(**self.fields)
 
-    def with_settings(self, **changes: Any) -> "Deployment":  # any field of Settings
+    def with_settings(self, **changes: Any) -> Deployment:  # any field of Settings
         """Return this deployment with some settings changed."""
         return replace(self, fields={**self.fields, **changes})
 
-    def with_new_group(self) -> "Deployment":
+    def with_new_group(self) -> Deployment:
         """Return this deployment with a new group; a worker continues at the lake's offsets, not the group's.
 
         A second worker would have to wait: the embedded broker keeps a member that left until its session times out.
         """
         return self.with_settings(group=f"evidence-{uuid.uuid4().hex[:12]}")
 
-    def with_new_lake(self) -> "Deployment":
+    def with_new_lake(self) -> Deployment:
         """Return this deployment with a new lake and a new group."""
         return self.with_new_group().with_settings(lake=self.home / f"lake-{uuid.uuid4().hex[:6]}")
 
@@ -246,7 +246,7 @@ class Deployment:
         return ended
 
     @contextmanager
-    def worker(self) -> Iterator["RunningWorker"]:
+    def worker(self) -> Iterator[RunningWorker]:
         """Run a worker in the background; kill it at the end of the block if it still runs."""
         log = self.home / f"worker-{len(self._logs)}.log"
         self._logs.append(log)

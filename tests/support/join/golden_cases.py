@@ -61,7 +61,7 @@ def _decoded(contract: Contract, line: Mapping[str, Any], offset: int) -> list[E
     return events_of(pa.Table.from_batches([decoded.events]))
 
 
-def played(case: str, engine: type[Chain] | type[Oracle]) -> Rows:
+def played(case: str, engine: type[Chain | Oracle]) -> Rows:
     """Return all rows that the engine publishes for the case."""
     contracts = _contracts(case)
     contract = next(iter(contracts.values()))

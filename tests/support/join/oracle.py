@@ -16,7 +16,7 @@ class Rows(join.DecidedRows):
 
     dead_letters: list[TableRow] = field(default_factory=list)
 
-    def extend(self, other: "Rows") -> None:
+    def extend(self, other: Rows) -> None:
         """Add the rows of another close."""
         self.facts.extend(other.facts)
         self.events.extend(other.events)

@@ -11,7 +11,7 @@ import zlib
 from collections.abc import Callable, Iterable, Sequence
 from ctypes import c_int32
 from dataclasses import dataclass, replace
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from hypothesis import strategies as st
 
@@ -25,7 +25,6 @@ from tests.support.join.flags import GROWING, STEADY
 ALLOWED_LATENESS: Final = HOUR
 _WINDOWS: Final = sorted({contract.window_us for contract in (*STEADY, *GROWING)})
 _SPANS: Final = [window + wait for window in _WINDOWS for wait in (0, ALLOWED_LATENESS - 1, ALLOWED_LATENESS)]
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,13 +72,13 @@ Step = Arrive | Checkpoint | Close | Crash | Merge
 class Choices(Protocol):
     """A source of random choices; the first option is the simplest."""
 
-    def pick(self, options: Sequence[T]) -> T:
+    def pick[T](self, options: Sequence[T]) -> T:
         """Return one of the options."""
 
     def number(self, low: int, high: int) -> int:
         """Return an integer between low and high, both included."""
 
-    def shuffle(self, items: Sequence[T]) -> list[T]:
+    def shuffle[T](self, items: Sequence[T]) -> list[T]:
         """Return the items in some order."""
 
 
@@ -90,7 +89,7 @@ class Draws:
         """Draw from the current test case."""
         self._draw = draw
 
-    def pick(self, options: Sequence[T]) -> T:
+    def pick[T](self, options: Sequence[T]) -> T:
         """Return one of the options, the first when shrunk."""
         return options[self.number(0, len(options) - 1)]
 
@@ -98,7 +97,7 @@ class Draws:
         """Return an integer, the low one when shrunk."""
         return int(self._draw(st.integers(low, high)))
 
-    def shuffle(self, items: Sequence[T]) -> list[T]:
+    def shuffle[T](self, items: Sequence[T]) -> list[T]:
         """Return a permutation, the original order when shrunk."""
         return list(self._draw(st.permutations(items)))
 
@@ -110,7 +109,7 @@ class Seeded:
         """Start from the seed."""
         self._random = random.Random(seed)  # noqa: S311 - simulation, not secrets
 
-    def pick(self, options: Sequence[T]) -> T:
+    def pick[T](self, options: Sequence[T]) -> T:
         """Return one of the options with equal probability."""
         return self._random.choice(options)
 
@@ -118,12 +117,12 @@ class Seeded:
         """Return an integer with equal probability."""
         return self._random.randint(low, high)
 
-    def shuffle(self, items: Sequence[T]) -> list[T]:
+    def shuffle[T](self, items: Sequence[T]) -> list[T]:
         """Return a permutation with equal probability."""
         return self._random.sample(items, len(items))
 
 
-def drawn(make: Callable[[Choices], T]) -> st.SearchStrategy[T]:
+def drawn[T](make: Callable[[Choices], T]) -> st.SearchStrategy[T]:
     """Return a hypothesis strategy for the results of a generator."""
 
     @st.composite

@@ -66,7 +66,7 @@ def kafka_jars() -> Path:
     Raises BrokerMissing without Java or Maven, or if Maven cannot fetch them.
     """
     if shutil.which("java") is None:
-        raise BrokerMissing("Apache Kafka needs Java 17 or newer; install a JRE")
+        raise BrokerMissing("Apache Kafka needs Java 25 or newer; install a JRE")
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "evidence-pipeline"
     jars = cache / f"kafka-{hashlib.sha256(POM.read_bytes()).hexdigest()[:12]}"
     if jars.is_dir():

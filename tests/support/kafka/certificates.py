@@ -1,6 +1,6 @@
 """Creates a certificate authority for one test run, with certificates for a broker and a client, as PEM files.
 
-Like most private authorities, it has no key usage extension, which Python 3.13 requires by default.
+Like most private authorities, it has no key usage extension, which Python requires by default.
 """
 
 import datetime as dt

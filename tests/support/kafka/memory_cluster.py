@@ -46,7 +46,7 @@ class Cluster(MemoryReader):
     partitioners: dict[str, str] = field(default_factory=dict)  # of the producer of each kind of event
 
     @classmethod
-    def create(cls, partitions: int, number: int = 1, prefix: str = "") -> "Cluster":
+    def create(cls, partitions: int, number: int = 1, prefix: str = "") -> Cluster:
         names = {kind: f"{prefix}{kind}s" for kind in KINDS}
         cluster = cls({name + end: {} for name in names.values() for end in ("", ".dlq")}, number=number, names=names)
         cluster.grow(partitions)

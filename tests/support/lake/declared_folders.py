@@ -73,7 +73,7 @@ def _entries(lake: str) -> set[str]:
     """Return the visible names in a lake's directory; none for a bucket, or for a location that cannot be read."""
     try:
         return {path.name for path in Path(lake).iterdir() if not path.name.startswith(".")}
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return set()
 
 

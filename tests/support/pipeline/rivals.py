@@ -64,9 +64,9 @@ class Writer:
         self._meanwhile = meanwhile
         try:
             self._commit(*self._attempt)
-        except (StorageUnavailable, KafkaUnavailable):
+        except StorageUnavailable, KafkaUnavailable:
             assert fault or not self.reaches_brokers, "an attempt has failed without a cause"
-        except (Died, Fenced):
+        except Died, Fenced:
             self.restart()
 
     def catch_up(self, closes: CloseMode) -> None:
@@ -83,7 +83,7 @@ class Writer:
         self.lab.read_all(self.worker)
         self.checkpoint("everything")
 
-    def _commit(self, unsaved: "PartitionBuffer", closes: CloseMode) -> None:
+    def _commit(self, unsaved: PartitionBuffer, closes: CloseMode) -> None:
         self._begin("begin")
         try:
             self.worker.commit(unsaved, closes)

@@ -59,6 +59,7 @@ def registry_server(certificates=None):
         if certificates:
             context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=certificates.ca)
             context.verify_mode = ssl.CERT_REQUIRED
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # real registries run on Java
             context.load_cert_chain(certificates.broker)
             server.socket = context.wrap_socket(server.socket, server_side=True)
             server.url = server.url.replace("http", "https")

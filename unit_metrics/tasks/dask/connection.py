@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from itertools import takewhile
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 from weakref import WeakSet
 
 import dask
@@ -19,8 +19,6 @@ from distributed.client import ClosedClientError
 
 from contracts.errors import ClusterUnavailable, SettingsError
 from unit_metrics.tasks.supervision import report_progress
-
-_Result = TypeVar("_Result")
 
 CONNECT_TIMEOUT_S: Final = 10.0
 
@@ -106,9 +104,9 @@ class SchedulerConnection:
         """
         await self._watch(futures[0].exception(), pinned_to)
         finished = [futures[0], *takewhile(Future.done, futures[1:])]
-        return await self._watch(self._client.gather(finished), pinned_to)
+        return list(await self._watch(self._client.gather(finished), pinned_to))
 
-    async def _watch(self, request: Awaitable[_Result], pinned_to: Collection[str] = ()) -> _Result:
+    async def _watch[Result](self, request: Awaitable[Result], pinned_to: Collection[str] = ()) -> Result:
         """Return the result of a request that needs workers. Meanwhile, check that the cluster has some."""
         pending = asyncio.ensure_future(request)
         last_worker_seen = time.monotonic()
@@ -127,7 +125,7 @@ class SchedulerConnection:
                     )
             report_progress()
             return pending.result()
-        except (CancelledError, ClosedClientError):
+        except CancelledError, ClosedClientError:
             raise self._lost() from None
         finally:
             pending.cancel()

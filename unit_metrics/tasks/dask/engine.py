@@ -5,7 +5,7 @@ import pickle
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from uuid import uuid4
 
 from dask.task_spec import Task, TaskRef
@@ -17,8 +17,6 @@ from unit_metrics.tasks.dask.on_worker import VERSION, install_fix, pickle_resul
 from unit_metrics.tasks.engine import Closable
 from unit_metrics.tasks.event_loop import EventLoopThread
 from unit_metrics.tasks.reader import PartTask
-
-_Result = TypeVar("_Result")
 
 
 class DaskEngine:
@@ -47,7 +45,7 @@ class DaskEngine:
     def __exit__(self, *_: object) -> None:
         self._resources.close()
 
-    def run(self, function: Callable[[Any], _Result], inputs: Sequence[object]) -> Iterator[_Result]:
+    def run[Result](self, function: Callable[[Any], Result], inputs: Sequence[object]) -> Iterator[Result]:
         finished = 0
         with _translated_errors():
             try:
@@ -85,9 +83,9 @@ class DaskEngine:
         holders = self._loop.run(self._scheduler.find_holders(kept)) if kept else {}
         return [holders.get(task_input.key) if isinstance(task_input, Future) else None for task_input in inputs]
 
-    def _run_on(
-        self, workers: Sequence[str | None], function: Callable[[Any], _Result], inputs: Sequence[object]
-    ) -> Iterator[_Result]:
+    def _run_on[Result](
+        self, workers: Sequence[str | None], function: Callable[[Any], Result], inputs: Sequence[object]
+    ) -> Iterator[Result]:
         """Like `run`, with each task on its worker, or on any worker if that is None. Raises WorkerLost."""
         futures = self._submit(partial(pickle_result, function), inputs, workers)
         pinned_to = {*filter(None, workers)}

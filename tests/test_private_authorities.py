@@ -1,0 +1,57 @@
+"""Servers with a certificate of a private authority are trusted if the system trusts it, and only then."""
+
+import ssl
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from contracts.errors import KafkaUnavailable
+from responder.flag_services.api import ApiClient
+from responder.flag_services.rollback import FlagServiceUnavailable
+from runtime.tokens import TokenSource, tokens_for
+from tests.support.kafka.certificates import make_certificates
+
+
+class Endpoint(BaseHTTPRequestHandler):
+    """Answers every request with a token."""
+
+    def do_GET(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.send_response_only(200)
+        self.end_headers()
+        self.wfile.write(b'{"access_token": "t", "expires_in": 60}')
+
+    def do_POST(self):
+        self.do_GET()
+
+
+@pytest.fixture
+def certificates(tmp_path):
+    return make_certificates(tmp_path)
+
+
+@pytest.fixture
+def url(certificates):
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(certificates.broker)
+    with HTTPServer(("127.0.0.1", 0), Endpoint) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"https://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def test_a_flag_service_may_have_a_private_authority(url, certificates, monkeypatch):
+    with pytest.raises(FlagServiceUnavailable, match="SSLCertVerificationError"):
+        ApiClient(url, {}).get("/")
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
+    assert ApiClient(url, {}).get("/")["access_token"] == "t"
+
+
+def test_a_token_endpoint_may_have_a_private_authority(url, certificates, monkeypatch):
+    tokens = tokens_for(TokenSource(None, None, url, None, "pipeline", "secret", ""))
+    with pytest.raises(KafkaUnavailable, match="CERTIFICATE_VERIFY_FAILED"):
+        tokens.current()
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
+    assert tokens.current().value == "t"
