@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 
-_LIMITS: Final = {"NotifyNtfy": 4_096, "NotifyTwilio": 1_600, "NotifyWorkflows": 20_000}
+_LIMITS: Final = {"NotifyTwilio": 1_600, "NotifyWorkflows": 20_000}
 """The services whose limit is not the `body_maxlen` of their plugin in Apprise. Teams allows 28 KB for a whole card."""
 
 _SMS_PART: Final = 160

@@ -6,7 +6,6 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from types import SimpleNamespace
 from typing import NamedTuple
 from urllib.error import HTTPError
 
@@ -93,7 +92,7 @@ async def call(name):
     if name == "timeout":
         raise TimeoutError
     if name == "api_error":
-        raise openai.APIConnectionError(request=SimpleNamespace(headers={}))
+        raise openai.APIConnectionError(request=httpx.Request("POST", "https://example.com"))
     return RESPONSES.get(name)
 
 
@@ -248,9 +247,14 @@ def endings_after(handle, error):
     return [call.get("ending") for call in outcome_in_python(service)["evidence.calls"]]
 
 
+def urllib_error(url):
+    with HTTPError(url, 429, "", None, None) as error:
+        return error
+
+
 HTTP_ERRORS = {
     "httpx": lambda url: httpx.ReadTimeout("", request=httpx.Request("POST", url)),
-    "urllib": lambda url: HTTPError(url, 429, "", None, None),
+    "urllib": urllib_error,
     "botocore": lambda url: botocore.exceptions.ReadTimeoutError(endpoint_url=url),
     "a task group": lambda url: ExceptionGroup("", [OSError(), HTTP_ERRORS["httpx"](url)]),
 }

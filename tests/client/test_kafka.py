@@ -556,8 +556,9 @@ def test_events_are_accounted_for_across_broker_crashes(
 def run_program(program: str, topics: Topics, exit_s: float = 40) -> str:
     """Run a Python program that has `publisher` and `message`; return its output."""
     start = f"""
-        import os, sys, threading, time
+        import os, sys, threading, time, warnings
         from evidence_client import KafkaPublisher, Message
+        warnings.filterwarnings("ignore", "This process .* is multi-threaded")  # at a fork with any other thread
         brokers = {{"bootstrap.servers": "{topics.bootstrap}"}}
         publisher = KafkaPublisher(brokers, topics={topics.names!r}, exit_timeout={exit_s})
         def message(number):

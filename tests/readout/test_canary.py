@@ -196,7 +196,6 @@ def test_a_canary_that_grows_among_returning_users_is_a_problem_until_it_shrinks
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
 def test_the_owner_is_told_of_a_canary_that_is_too_large(tmp_path):
     play = Play(tmp_path / "lake", states=[("canary", 0)], allocation=split(0.05))
     play.traffic(0, 10 * MINUTE, 100, split(0.95))

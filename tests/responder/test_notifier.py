@@ -14,8 +14,6 @@ from responder.notifications.fitting import fit_body
 from responder.notifications.notifier import Notification, Notifier
 from tests.support import ROOT
 
-pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # a plugin of Apprise imports it
-
 SEND_AND_EXIT = """
 import socket
 from responder.notifications.notifier import Notification, Notifier
@@ -61,7 +59,7 @@ SERVICES = {
     "pagerduty": ("pagerduty://key@api", lambda sent: sent["payload"]["summary"], 1_024),
     "discord": (f"discord://{'1' * 24}/{'t' * 64}", lambda sent: sent["content"], 2_000),
     "pushover": (f"pover://{'u' * 30}@{'t' * 30}", lambda sent: sent["message"], 1_024),
-    "ntfy": ("ntfy://127.0.0.1/alerts", lambda sent: sent["message"], 4_096),
+    "ntfy": ("ntfy://127.0.0.1/alerts", lambda sent: sent["message"], 4_095),
     "twilio": (f"twilio://AC{'a' * 32}:{'b' * 32}@15551230000/15551230001", lambda sent: sent["Body"], 1_600),
     "vonage": ("vonage://key:secret@15551230000/15551230001", lambda sent: sent["text"], 1_000),
     "opsgenie": ("opsgenie://key/@ada", lambda sent: sent["description"], 15_000),

@@ -13,8 +13,6 @@ from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import FLAG, NOON
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
-
 LIVE = FLAG.replace("key: route\n", "key: a/b\n") + "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n"
 BOOK = ContractBook([load_contract(LIVE, "route.yaml")])
 

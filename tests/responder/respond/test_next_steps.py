@@ -26,8 +26,6 @@ from tests.support.readout.observations import EQUAL, a_readout
 from tests.support.rehearsal import Inbox, Process
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
-
 
 class Release:
     """A lake with a flag, and what follows its readout."""

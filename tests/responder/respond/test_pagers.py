@@ -13,7 +13,7 @@ from tests.support.pagers import serving_pager
 from tests.support.responder_scene import NO_HEALTHIER, burst
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")]  # Apprise imports it
+pytestmark = pytest.mark.slow
 
 URLS = ["pagerduty://integration@key", "opsgenie://key/@ada/@kim", "jira://key"]
 

@@ -22,8 +22,6 @@ from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
 from tests.support.web_server import get
 
-pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
-
 
 @pytest.mark.slow
 def test_harm_leads_to_one_change_and_one_notification_without_markup(scene):

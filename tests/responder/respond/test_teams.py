@@ -26,8 +26,6 @@ from tests.support.rehearsal import Inbox
 from tests.support.responder_scene import NO_HEALTHIER, burst
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
-
 PAGE = Notification("Harm", [], "link", needs_action=True, subject="responses/incidents/route", flag_key="route")
 
 
