@@ -29,6 +29,7 @@ from operations.source_files.fields import Texts, check_sources, is_source_file
 from pipeline.flag_files.directory import FlagFiles, find_nested_files, load_contracts, read_flag_files, read_flag_texts
 from runtime.settings import Settings, load
 from signals.signal import Signal
+from sinks.storage.paths import exists
 
 contracts_app = typer.Typer(
     help="Check and compare flag files, print JSON Schemas.", no_args_is_help=True, add_completion=False
@@ -212,7 +213,7 @@ def _files_at(paths: Sequence[Path]) -> tuple[Texts, Texts]:
 def _configured_files(settings: Settings) -> tuple[Texts, Texts]:
     """Return the configured flag files and source files. It is enough if files of either kind exist."""
     sources = source_texts(settings)
-    if sources and not settings.flags.exists():
+    if sources and not exists(settings.flags):
         return {}, sources
     return read_flag_texts([settings.flags], may_be_empty=bool(sources)), sources
 

@@ -18,6 +18,7 @@ from contracts.metrics.margins import Margin
 from contracts.text.formatting import amount, count_of, in_unit
 from pipeline.flag_files.directory import read_flag_files
 from runtime.settings import load
+from sinks.storage.paths import exists
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -81,7 +82,7 @@ def _load_flag(flag: str) -> tuple[Contract, PlanningInputs]:
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     settings = load()
-    files = read_flag_files(settings.flags).usable_contracts() if settings.flags.exists() else ()
+    files = read_flag_files(settings.flags).usable_contracts() if exists(settings.flags) else ()
     contract = next((contract for contract in files if contract.flag_key == flag), None)
     try:
         with delayed_progress() as progress:

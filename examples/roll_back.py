@@ -6,11 +6,12 @@ effect and notifies people. See docs/rolling-back.md.
 
 import json
 import os
+import ssl
 import sys
 from datetime import UTC, datetime, timedelta
 from http.client import HTTPException
 from typing import Any
-from urllib.request import HTTPRedirectHandler, Request, build_opener
+from urllib.request import HTTPRedirectHandler, HTTPSHandler, Request, build_opener
 
 from confluent_kafka import Consumer
 
@@ -46,7 +47,9 @@ def handle(signal: Signal) -> str:
     if why := objection(signal):
         return f"left to people: {why}"
     request = Request(os.environ["ROLLBACK_WEBHOOK"], json.dumps(signal).encode(), {"Content-Type": "application/json"})
-    build_opener(NoRedirects).open(request, timeout=30).close()
+    context = ssl.create_default_context()
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # it rejects most private authorities
+    build_opener(NoRedirects, HTTPSHandler(context=context)).open(request, timeout=30).close()
     return "posted"
 
 

@@ -9,6 +9,8 @@ import pytest
 from contracts.errors import KafkaUnavailable
 from responder.flag_services.api import ApiClient
 from responder.flag_services.rollback import FlagServiceUnavailable
+from responder.notifications import notifier
+from responder.notifications.notifier import Notification, Notifier
 from runtime.tokens import TokenSource, tokens_for
 from tests.support.kafka.certificates import make_certificates
 
@@ -55,3 +57,17 @@ def test_a_token_endpoint_may_have_a_private_authority(url, certificates, monkey
         tokens.current()
     monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
     assert tokens.current().value == "t"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_a_webhook_may_have_a_private_authority(url, certificates, monkeypatch, is_trusted):
+    monkeypatch.setattr(notifier, "_PAUSES_S", [0])
+    if is_trusted:
+        monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(certificates.ca))
+    channels, finished = Notifier([url.replace("https", "jsons")]), threading.Event()
+
+    channels.send(Notification("Rolled back", ["Most requests failed."], "", needs_action=True), finished.set)
+
+    assert finished.wait(60)
+    assert bool(channels.failed_at[1]) is not is_trusted

@@ -33,6 +33,7 @@ from signals.signal import Signal
 from signals.store import Acknowledgement, SignalStore
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
+from sinks.storage.paths import is_dir
 
 
 def signals(
@@ -167,5 +168,5 @@ def _find_by_prefix(incidents: Sequence[Incident], id_prefix: str) -> tuple[Inci
 
 def _local_contract(flags: Path, lake: str, flag_key: str) -> Contract | None:
     """Return the contract in the directory of flag files; None if there is none for the flag."""
-    file = read_flag_files(flags).usable_contracts().flags.get(flag_key) if flags.is_dir() else None
+    file = read_flag_files(flags).usable_contracts().flags.get(flag_key) if is_dir(flags) else None
     return with_steps(file, open_storage(lake)) if file else None

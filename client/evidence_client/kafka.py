@@ -319,7 +319,7 @@ class SenderLoop:
         while is_running:
             try:
                 is_running = self._run_once()
-            except Exception:  # it costs nothing since Python 3.11
+            except Exception:
                 log.exception("unexpected error in the thread that sends events; it continues")
         self._producer = None  # its error callback refers to this object, so only a later collection would free it
 

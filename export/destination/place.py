@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from contracts.errors import SettingsError, StorageUnavailable
 from sinks.storage import Storage, is_bucket, location_of, open_location
+from sinks.storage.paths import is_file
 
 
 class ExportDestination:
@@ -23,7 +24,7 @@ class ExportDestination:
         self.place = _resolve_location(place)
         if f"{self.place}/".startswith(f"{_resolve_location(lake)}/"):
             raise SettingsError(f"--to {place} is inside the lake; name a location outside the lake")
-        if not is_bucket(place) and Path(self.place).is_file():
+        if not is_bucket(place) and is_file(self.place):
             raise SettingsError(f"--to {place} is a file; name a directory")
         try:
             self.storage: Storage = open_location(self.place)

@@ -19,6 +19,7 @@ from contracts.flags import Contract, load_contract
 from contracts.releases.plan import ReleaseGoal
 from operations.new_flag_file import AS_GOOD_MARGIN, format_flag_file, quality_rule, save_flag_file
 from pipeline.flag_files.directory import read_flag_files
+from sinks.storage.paths import exists
 
 Language = Literal["python", "typescript"]
 ComparedPart = Literal["models", "prompts"]
@@ -149,7 +150,7 @@ class StarterFlag:
         """Write the flag file. Raises SettingsError if the flag already has a file."""
         file = directory / f"{quote(self.key, safe='').lstrip('.')}.yaml"
         contract = load_contract(self._text(now), str(file), is_new=True)
-        existing = file if file.exists() else _find_flag_file(directory, self.key)
+        existing = file if exists(file) else _find_flag_file(directory, self.key)
         if existing:
             raise SettingsError(f"{existing} already exists for this flag; edit it, or choose another flag key")
         save_flag_file(contract, overwrite=False)

@@ -2,12 +2,13 @@
 
 import json
 import re
+import struct
 from collections.abc import Iterator, Mapping
-from compression.zstd import ZstdError
+from compression import zstd
 from contextlib import closing, suppress
 from itertools import islice, takewhile
-from typing import Any, Final, NamedTuple
-from zipfile import BadZipFile, ZipFile
+from typing import Any, BinaryIO, Final, NamedTuple
+from zipfile import ZIP_ZSTANDARD, BadZipFile, ZipFile, ZipInfo
 
 from contracts.errors import UnreadableTable
 from operations.gate.answers import EvaluationAnswer, EvaluationColumns
@@ -23,6 +24,7 @@ _LOG_START: Final = re.compile(r'\s*\{\s*("\w+":\s*[^{,]+,\s*)*"eval":\s*\{[^\x0
 _GRADES: Final = {"c": 1.0, "p": 0.5, "i": 0.0, "n": 0.0, "yes": 1.0, "true": 1.0, "no": 0.0, "false": 0.0}
 _USAGE: Final = {"cost": "total_cost", **{name: name for name in ("input_tokens", "output_tokens", "total_tokens")}}
 _JUDGE_ROLE: Final = re.compile("grad|judg|scor", re.IGNORECASE)
+_ENTRY_HEADER: Final = struct.Struct("<26xHH")  # ends with the lengths of two fields that precede the data
 
 
 class _Sample(NamedTuple):
@@ -53,7 +55,7 @@ def read_log(file: DataFile, columns: EvaluationColumns) -> list[EvaluationAnswe
             task = log["eval"]
             samples = [_read_sample(task, sample) for sample in log["samples"]]
         return [*_answers(file.name, task, samples, columns)]
-    except (BadZipFile, ZstdError, AttributeError, LookupError, TypeError, ValueError) as error:
+    except (BadZipFile, zstd.ZstdError, AttributeError, LookupError, TypeError, ValueError) as error:
         problem = f"{file.name} is not a complete log of Inspect ({type(error).__name__})"
         raise UnreadableTable(f"{problem}; let the evaluation finish, and log its samples") from None
 
@@ -171,6 +173,16 @@ def _parse_score(file: str, score: str, value: object) -> float | None:
 def _read_archive(file: DataFile) -> tuple[Json, list[_Sample]]:
     """Return the header and the samples of an `.eval` file."""
     with file.open() as stream, ZipFile(stream) as archive:
-        task = json.loads(archive.read("header.json"))["eval"]
+        task = _read_entry(stream, archive, archive.getinfo("header.json"))["eval"]
         entries = [entry for entry in archive.infolist() if re.fullmatch(r"samples/.+\.json", entry.filename)]
-        return task, [_read_sample(task, json.loads(archive.read(entry))) for entry in entries]
+        return task, [_read_sample(task, _read_entry(stream, archive, entry)) for entry in entries]
+
+
+def _read_entry(stream: BinaryIO, archive: ZipFile, entry: ZipInfo) -> Json:
+    """Return the JSON of a ZIP entry. Inspect writes a large one in several Zstandard frames; `zipfile` reads one."""
+    if entry.compress_type != ZIP_ZSTANDARD:
+        return dict(json.loads(archive.read(entry)))
+    stream.seek(entry.header_offset)
+    name_length, extra_length = _ENTRY_HEADER.unpack(stream.read(_ENTRY_HEADER.size))
+    stream.read(name_length + extra_length)  # skips to the data
+    return dict(json.loads(zstd.decompress(stream.read(entry.compress_size))))

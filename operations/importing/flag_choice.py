@@ -19,6 +19,7 @@ from operations.importing.names import snake_case
 from operations.importing.plan import interpret_tables
 from operations.importing.tables import TableImport
 from sinks.imports import ImportRecord
+from sinks.storage.paths import exists
 from unit_metrics.files.sheets import DataSheet
 
 _SAMPLE_ROWS: Final = 10_000  # rows that are looked for in the lake
@@ -39,7 +40,7 @@ class FlagChooser:
         if flag_key in self.book.flags:
             return Path(self.book.flags[flag_key].file)
         file = self.directory / f"{snake_case(flag_key) or 'flag'}.yaml"
-        if file.exists():
+        if exists(file):
             raise SettingsError(f"{file} is another flag's file; choose a different --flag")
         return file
 

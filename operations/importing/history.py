@@ -13,6 +13,7 @@ from operations.importing.spool import ImportOverlap
 from sinks.folders import Folder
 from sinks.imports import ImportRecord
 from sinks.storage import is_bucket
+from sinks.storage.paths import exists
 from unit_metrics.files.listing import DataFile, find_files
 
 
@@ -81,7 +82,7 @@ class ImportHistory:
             return "the lake is in a bucket"
         if not self.records[0].began_lake:
             return "an earlier version has written to the lake"
-        if Path(self.lake, Folder.FORGOTTEN).exists():
+        if exists(Path(self.lake, Folder.FORGOTTEN)):
             return "units were forgotten, and would come back"
         for record in self.records:
             if record in outdated:

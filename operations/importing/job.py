@@ -32,6 +32,7 @@ from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import
 from sinks.storage import open_storage
+from sinks.storage.paths import exists
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.sheets import scratch_database
 
@@ -112,7 +113,7 @@ class ImportJob:
         self._destination = self._lake or KafkaDestination(settings)
         records = read_imports(self._lake.storage) if self._lake else []
         self._history = ImportHistory(settings.lake, records, file_digests(self._files))
-        self._book = load_contracts(settings.flags, may_be_empty=True) if settings.flags.exists() else ContractBook()
+        self._book = load_contracts(settings.flags, may_be_empty=True) if exists(settings.flags) else ContractBook()
         self._skipped: dict[tuple[str, int], tuple[SkippedRow, str | None]] = {}
         self._result = ImportResult()
 

@@ -11,6 +11,7 @@ from sinks.committing.lineage import LAKE_FILE
 from sinks.folders import Folder
 from sinks.formats.tables import TABLES
 from sinks.storage import is_bucket
+from sinks.storage.paths import exists
 
 _BUILDING: Final = ".building"
 _BUILT: Final = ".built"
@@ -45,7 +46,7 @@ def finish_replacement(lake: str) -> None:
         if (built / LAKE_FILE).exists():  # this file moves last, so no reader opens a half-replaced lake
             Path(lake, LAKE_FILE).unlink(missing_ok=True)
             for name in _IMPORT_DIRECTORIES:
-                if Path(lake, name).exists():
+                if exists(Path(lake, name)):
                     shutil.rmtree(Path(lake, name))
                 # Link the files instead of moving them, so that an interrupted run can start again.
                 if (built / name).exists():

@@ -16,6 +16,7 @@ from typing import Final
 from contracts.errors import ContractError, SettingsError
 from contracts.flags import Contract, ContractBook, read_contracts
 from contracts.wire.limits import MAX_FLAG_FILE_BYTES
+from sinks.storage.paths import is_dir
 
 log = logging.getLogger(__name__)
 
@@ -140,7 +141,7 @@ def find_nested_files(directory: Path) -> list[Path]:
 
 def _list_files(path: Path) -> list[Path]:
     try:
-        if not path.is_dir():
+        if not is_dir(path):
             path.lstat()
             return [path]
         return sorted(

@@ -60,7 +60,7 @@ class BadRequest(HttpRefusal):
 _REFUSALS: Final[Mapping[int, type[HttpRefusal]]] = {400: BadRequest, 401: Unauthorized, 403: Forbidden, 404: NotFound}
 
 
-def _new_opener() -> OpenerDirector:
+def _opener() -> OpenerDirector:
     return build_opener(_NoRedirects, HTTPSHandler(context=tls_context()))
 
 
@@ -77,7 +77,6 @@ class ApiClient:
     _next_request_at: float = 0.0  # monotonic seconds
     _limited_until: float = 0.0  # monotonic seconds
     _rate_limit_lock: threading.Lock = field(default_factory=threading.Lock)
-    _opener: OpenerDirector = field(default_factory=_new_opener)
 
     def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
         """Send a GET request, and return the parsed JSON of the response."""
@@ -95,7 +94,7 @@ class ApiClient:
         outage_error = FlagServiceUnavailable if method == "GET" else ChangeUnconfirmed
         self._wait_for_rate_limit()
         try:
-            with self._opener.open(request, timeout=_TIMEOUT_S) as response:
+            with _opener().open(request, timeout=_TIMEOUT_S) as response:
                 return bytes(response.read())
         except HTTPError as error:
             has_body = _has_body(error)

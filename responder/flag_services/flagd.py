@@ -28,6 +28,7 @@ from responder.flag_services.rollback import (
     RollbackRequest,
 )
 from responder.flag_services.splits import ServiceSplit, interpret_targeting, name_variations, new_default, new_seed
+from sinks.storage.paths import is_file
 
 _LOCK: Final = threading.Lock()  # rollbacks, access checks and release steps each have a thread
 
@@ -47,7 +48,7 @@ class FlagdFile:
     """Replaces the harmful variant by the target. The file's previous content is kept next to it."""
 
     def __init__(self, path: Path) -> None:
-        if not path.is_file():
+        if not is_file(path):
             raise SettingsError(f"{path} is not a file; set --url to the path of flagd's flag definitions")
         self._path = path
         self._is_yaml = path.suffix in {".yaml", ".yml"}

@@ -6,13 +6,16 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Final, Literal, NamedTuple
+from functools import cache
+from ssl import SSLContext
+from typing import Any, Final, Literal, NamedTuple
 from urllib.parse import unquote
 
 from contracts.errors import SettingsError
 from contracts.text.one_line import safe_text, shorten
 from responder.notifications.fitting import body_limit, fit_body
 from responder.notifications.pagers import pager_of
+from runtime.tls import allow_private_authorities
 from sinks.extras import install_hint
 
 log = logging.getLogger(__name__)
@@ -148,6 +151,7 @@ class _Channel:
         except ModuleNotFoundError:
             raise SettingsError(f"support for notifications is not installed; {install_hint('notify')}") from None
 
+        _allow_private_authorities_in_apprise()
         logging.getLogger("apprise").setLevel(logging.CRITICAL)  # its messages may quote a secret URL
         self.audience = GENERAL
         if prefix := _OWNER_PREFIX.match(url):
@@ -205,6 +209,20 @@ class _Channel:
         if all(type(plugin).__name__ == "NotifyGoogleChat" for plugin in plugins):  # there it also escapes Markdown's &
             body_format, title = None, f"*{title}*"
         return bool(self._apprise.notify(title=title, body=body, notify_type=kind, body_format=body_format))
+
+
+@cache
+def _allow_private_authorities_in_apprise() -> None:
+    """Adapt each TLS context that urllib3 makes in this process, since Apprise accepts none of ours."""
+    from urllib3 import connection  # noqa: PLC0415 - it comes with Apprise
+    from urllib3.util import create_urllib3_context  # noqa: PLC0415
+
+    def create_context(*arguments: Any, **options: Any) -> SSLContext:  # noqa: ANN401 - passed on
+        context = create_urllib3_context(*arguments, **options)
+        allow_private_authorities(context)
+        return context
+
+    connection.create_urllib3_context = create_context  # type: ignore[attr-defined]
 
 
 def _exits_within(seconds: float) -> bool:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from zlib_ng import zlib_ng
 
 from contracts.errors import StorageUnavailable
+from sinks.storage.paths import is_dir
 from sinks.storage.protocol import ChecksummedWriter, StoredFile, check_content, last_of_each_directory, validate_name
 
 if TYPE_CHECKING:
@@ -187,7 +188,7 @@ class LocalStorage:
     def _make_directory(self, directory: Path) -> None:
         """Create the directory and its parents durably."""
         with _translate_errors("make", directory):
-            if directory.is_dir():
+            if is_dir(directory):
                 return
             self._make_directory(directory.parent)
             directory.mkdir(exist_ok=True)

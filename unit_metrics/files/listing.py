@@ -13,6 +13,7 @@ from urllib.parse import unquote
 from contracts.errors import SettingsError, StorageUnavailable, UnreadableTable
 from sinks.extras import install_hint
 from sinks.storage import is_bucket, summarize_store_error
+from sinks.storage.paths import exists, is_dir, is_file
 
 if TYPE_CHECKING:
     from sinks.storage.bucket_files import BucketFiles
@@ -75,7 +76,7 @@ def find_files(path: str) -> list[DataFile]:
 
     if not names and _contains(path.rstrip("/"), "_delta_log/*", bucket):
         return find_files(f"{path.rstrip('/')}/**/*.parquet")
-    if not names and bucket is None and Path(path).is_dir():
+    if not names and bucket is None and is_dir(path):
         raise UnreadableTable(f"{path} is a directory; name its files, such as {path.rstrip('/')}/*.parquet")
 
     if names != [path]:
@@ -91,9 +92,9 @@ def _match(pattern: str, bucket: BucketFiles | None) -> list[str]:
         if bucket:
             return [name for name in bucket.glob(pattern) if bucket.info(name)["size"]]
         names = [pattern]
-        if not Path(pattern).exists():
+        if not exists(pattern):
             names = sorted(glob.glob(pattern, recursive=True))  # noqa: PTH207 - the pattern is text
-        return [name for name in names if Path(name).is_file() and Path(name).stat().st_size]
+        return [name for name in names if is_file(name) and Path(name).stat().st_size]
     except FileNotFoundError:
         return []
     except OSError as error:

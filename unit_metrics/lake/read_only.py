@@ -17,6 +17,7 @@ import duckdb
 
 from contracts.errors import EvidenceError
 from sinks.storage import is_bucket
+from sinks.storage.paths import exists, is_dir, is_file
 
 _EXPLAIN: Final = re.compile(r"\s*EXPLAIN(\s+ANALYZE\b|\s*\([^()]*\))*", re.IGNORECASE)
 _FILE_URL: Final = re.compile(r"file:(//(localhost)?)?(?=/)")
@@ -93,13 +94,13 @@ def _check_target(copy: Mapping[str, Any], lake: str) -> None:
 
 def _overlap(target: Path, lake: Path) -> bool:
     """Return whether either path contains the other. `samefile` handles bind mounts and disks that ignore case."""
-    if any(path.exists() and path.samefile(lake) for path in (target, *target.parents)):
+    if any(exists(path) and path.samefile(lake) for path in (target, *target.parents)):
         return True
-    return target.exists() and any(target.samefile(parent) for parent in lake.parents)
+    return exists(target) and any(target.samefile(parent) for parent in lake.parents)
 
 
 def _has_links(target: Path) -> bool:
     """Return whether writing to the target may change another file through a hard or symbolic link."""
-    if target.is_dir():
+    if is_dir(target):
         return any(path.is_symlink() for path in target.rglob("*"))
-    return target.is_file() and target.stat().st_nlink > 1
+    return is_file(target) and target.stat().st_nlink > 1

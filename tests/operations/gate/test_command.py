@@ -3,8 +3,10 @@
 import json
 import re
 import sys
+from compression import zstd
 from pathlib import Path
-from zipfile import ZIP_DEFLATED, ZipFile
+from types import SimpleNamespace
+from zipfile import ZIP_DEFLATED, ZIP_ZSTANDARD, ZipFile
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -111,6 +113,24 @@ def test_inspect_logs_show_the_accuracy_that_inspect_reports(gate, tmp_path, gra
     assert "add --score correct=NAME with one of: cost, match" in gate("a.json", "candidate=b.eval")[1]
     code, result = gate("a.json", "candidate=b.eval", "--score", "correct=match")
     assert (code, result["scores"][0]["control_value"], result["scores"][0]["value"]) == (1, 0.5, pytest.approx(2 / 3))
+
+
+@pytest.mark.parametrize("frame_size", [20, 10_000], ids=["several frames", "one frame"])
+def test_an_inspect_log_may_have_zstandard_entries(gate, tmp_path, monkeypatch, frame_size):
+    def compress(data):
+        return b"".join(zstd.compress(data[start : start + frame_size]) for start in range(0, len(data), frame_size))
+
+    monkeypatch.setattr("zipfile._get_compressor", lambda *_: SimpleNamespace(compress=compress, flush=bytes))
+    (tmp_path / "a.json").write_text(json.dumps(inspect_log("openai/gpt-4.1", "CIIC")))
+    log = inspect_log("mockllm/model", "CCCI")
+    with ZipFile("b.eval", "w", ZIP_ZSTANDARD) as archive:
+        for number, sample in enumerate(log.pop("samples")):
+            archive.writestr(f"samples/{number}.json", json.dumps(sample))
+        archive.writestr("header.json", json.dumps(log))
+
+    _, result = gate("a.json", "candidate=b.eval", "--score", "correct=match")
+
+    assert result["scores"][0]["value"] == 0.75
 
 
 NAMES = ("control", "candidate")
