@@ -16,10 +16,10 @@ from pathlib import Path
 from benchmarks.harness.testbed import cpu_seconds, start_testbed
 from tests.support.chaos.shipped import Processes, Product, flag_file
 from tests.support.deployment.deployment import Deployment
+from tests.support.http_requests import get
 from tests.support.lake.object_stores import minio_server
 from tests.support.ports import free_port
 from tests.support.waiting import until
-from tests.support.web_server import get
 
 HEAD = """\
 | partitions | events of history | requests per minute | MB downloaded per minute | CPU, % of a core | $ per month |

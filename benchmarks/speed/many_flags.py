@@ -24,11 +24,11 @@ from benchmarks.harness.testbed import ROOT, Run, Testbed, Usage, child_of, cpu_
 from signals.rule_progress import read_progress
 from signals.store import SignalStore
 from sinks.storage import LocalStorage
+from tests.support.http_requests import get
 from tests.support.lake.faulty_store import faulty_store
 from tests.support.lake.object_stores import CREDENTIALS, listens, moto_server, new_lake
 from tests.support.ports import free_port
 from tests.support.waiting import until
-from tests.support.web_server import get
 
 SIZES: Final = ((5, 30), (50, 300))
 SMALL: Final = "small"

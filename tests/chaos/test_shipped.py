@@ -19,12 +19,12 @@ from tests.support.chaos.shipped import Processes, Product, flag_file
 from tests.support.commands import environment, running
 from tests.support.deployment.deployment import Deployment
 from tests.support.flag_services.apis import webhook
+from tests.support.http_requests import get
 from tests.support.lake.object_stores import MINIO_MISSING, minio_server
 from tests.support.lake.searching import files_with, plain
 from tests.support.ports import free_port
 from tests.support.requirements import missing
 from tests.support.waiting import until
-from tests.support.web_server import get
 
 pytestmark = pytest.mark.nightly
 

@@ -18,8 +18,8 @@ from tests.support import ROOT
 from tests.support.client.scenarios import ERROR, MODEL, SCENARIOS, model_server
 from tests.support.client.topics import Topics
 from tests.support.deployment.deployment import Deployment
+from tests.support.http_requests import get
 from tests.support.pages import blocks
-from tests.support.web_server import get
 
 PACKAGE = ROOT / "client-ts"
 UNIT = {"flagKey": "route", "unitId": "u", "variation": "candidate"}

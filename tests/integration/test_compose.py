@@ -8,7 +8,6 @@ import re
 import signal
 import subprocess
 import sys
-import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +18,7 @@ import pytest
 import yaml
 
 from tests.support.commands import run, running
+from tests.support.http_requests import get
 from tests.support.kafka.brokers import ApacheKafka, kafka_jars
 from tests.support.ports import free_port
 from tests.support.waiting import until
@@ -138,10 +138,10 @@ def succeeds(command: list[str]) -> bool:
 def page(port: int) -> str:
     """Return the start page of the readouts; an empty text while they start."""
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=60) as answer:
-            return str(answer.read(), "utf-8")
+        answer = get(f"http://127.0.0.1:{port}/", timeout_s=60)
     except OSError:
         return ""
+    return answer.text if answer.status == 200 else ""
 
 
 def compared_units(variables: dict[str, str]) -> int:

@@ -3,7 +3,6 @@
 import re
 import signal
 import subprocess
-import urllib.request
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -18,6 +17,7 @@ from runtime.settings import Settings
 from sinks.storage import open_storage
 from tests.support.commands import environment, run, running
 from tests.support.deployment.kubernetes import assert_valid
+from tests.support.http_requests import get
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.ports import free_port
 from tests.support.readout.dask_cluster import parse_dask_command
@@ -229,7 +229,6 @@ def mount(file: Path, directory: Path) -> None:
 
 def answers(port: str, path: str) -> bool:
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=10) as answer:
-            return bool(answer.status == 200)
+        return get(f"http://127.0.0.1:{port}{path}", timeout_s=10).status == 200
     except OSError:
         return False

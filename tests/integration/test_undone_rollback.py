@@ -13,10 +13,11 @@ from runtime.clock import Clock
 from runtime.kafka.topic_reader import KafkaReader
 from sinks.storage import open_storage
 from tests.support.flag_services.apis import webhook
+from tests.support.http_requests import get
 from tests.support.pipeline.lab import FLAG
 from tests.support.rehearsal import Inbox
 from tests.support.waiting import until
-from tests.support.web_server import get, served
+from tests.support.web_server import served
 
 pytestmark = pytest.mark.nightly
 

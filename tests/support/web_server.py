@@ -2,26 +2,17 @@
 
 import asyncio
 import base64
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from http import HTTPStatus
 from pathlib import Path
 from threading import Event
-from typing import NamedTuple
 
 from operations.serve.server import serving
 from runtime.settings import Settings
+from tests.support.http_requests import Answer, get
 from tests.support.waiting import until
-
-
-class Answer(NamedTuple):
-    """A response."""
-
-    status: int
-    text: str
 
 
 @contextmanager
@@ -42,16 +33,6 @@ def served(lake: Path, prefix: str = "", *, no_login: bool = False, **settings: 
         finally:
             stop.set()
             running.result()
-
-
-def get(address: str, headers: dict[str, str] | None = None) -> Answer:
-    request = urllib.request.Request(address, headers=headers or {})  # noqa: S310 - our own server
-    try:
-        response = urllib.request.urlopen(request, timeout=120)  # noqa: S310
-    except urllib.error.HTTPError as error:
-        response = error
-    with response:
-        return Answer(response.status, response.read().decode())
 
 
 def computed(address: str, headers: dict[str, str] | None = None) -> Answer:

@@ -14,9 +14,9 @@ import pytest
 
 from tests.support import ROOT
 from tests.support.commands import running
+from tests.support.http_requests import get
 from tests.support.pages import Terminal, blocks, docs, exchanges, rehearse
 from tests.support.waiting import until
-from tests.support.web_server import get
 
 pytestmark = pytest.mark.nightly
 

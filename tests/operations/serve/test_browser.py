@@ -10,13 +10,14 @@ from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.storage import LocalStorage
 from tests.support.commands import run
+from tests.support.http_requests import get
 from tests.support.pipeline.lab import Lab, exposure
 from tests.support.readout.lakes import BEGIN, joined
 from tests.support.readout.releases import MINUTE, Play
 from tests.support.signals.example import SIGNAL
 from tests.support.signals.incidents import CONTRACT, replayed, written
 from tests.support.waiting import until
-from tests.support.web_server import computed, get, login, served
+from tests.support.web_server import computed, login, served
 
 pytestmark = pytest.mark.slow
 

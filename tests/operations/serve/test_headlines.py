@@ -9,10 +9,11 @@ from rich.console import Console
 from readout.decide.explain import explanation
 from readout.show.terminal import render_readout
 from responder.respond.next_steps import NextStepAnnouncer
+from tests.support.http_requests import get
 from tests.support.importing_user import User, at, tickets
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.rehearsal import Inbox
-from tests.support.web_server import computed, get, served
+from tests.support.web_server import computed, served
 
 pytestmark = pytest.mark.slow
 

@@ -10,12 +10,13 @@ from contracts.errors import StorageUnavailable
 from runtime.clock import Clock
 from sinks.storage import LocalStorage, open_storage
 from sinks.worker_reports import RulesReport, write_report
+from tests.support.http_requests import get
 from tests.support.lake.compacting import copy_lake
 from tests.support.lake.faulty_store import faulty_store
 from tests.support.pipeline.reports import worker_report
 from tests.support.readout.releases import Play
 from tests.support.waiting import until
-from tests.support.web_server import computed, get, served
+from tests.support.web_server import computed, served
 
 pytestmark = pytest.mark.slow
 

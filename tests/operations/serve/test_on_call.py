@@ -17,12 +17,13 @@ from signals.store import SignalStore
 from sinks.folders import Folder
 from sinks.storage import LocalStorage
 from tests.support.dead_letters.lakes import lab_on_disk
+from tests.support.http_requests import get
 from tests.support.pipeline.lab import HOUR, Lab, exposure
 from tests.support.readout.lakes import joined
 from tests.support.signals.example import SIGNAL
 from tests.support.signals.incidents import replayed, written
 from tests.support.waiting import until
-from tests.support.web_server import get, served
+from tests.support.web_server import served
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 

@@ -26,12 +26,13 @@ from sinks.exports import TablesExport, record_export
 from sinks.storage import LocalStorage
 from sinks.worker_reports import write_report
 from tests.support.dead_letters.lakes import lab_on_disk
+from tests.support.http_requests import get
 from tests.support.pipeline.lab import Lab, exposure
 from tests.support.pipeline.reports import worker_report
 from tests.support.readout.lakes import FLAG, joined
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
-from tests.support.web_server import computed, get, login, served
+from tests.support.web_server import computed, login, served
 
 
 class Readouts:

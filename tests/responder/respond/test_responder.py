@@ -16,11 +16,11 @@ from signals.signal import OffsetRange
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
 from tests.support.flag_services.apis import growthbook, webhook
+from tests.support.http_requests import get
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.ports import free_port
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
-from tests.support.web_server import get
 
 
 @pytest.mark.slow

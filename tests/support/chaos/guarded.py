@@ -18,9 +18,9 @@ from operations.dev.starter import StarterFlag
 from tests.support.commands import PYTHONPATH, STOP_S, environment
 from tests.support.deployment.deployment import Deployment
 from tests.support.flag_services.apis import webhook
+from tests.support.http_requests import get
 from tests.support.lake.faulty_store import faulty_store
 from tests.support.ports import free_port
-from tests.support.web_server import get
 
 FLAG = "answer"
 CLIENTS = ("relay", "worker", "responder")

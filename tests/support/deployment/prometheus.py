@@ -15,6 +15,7 @@ from typing import Any, Final
 import yaml
 
 from tests.support import ROOT
+from tests.support.http_requests import get
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
@@ -121,7 +122,7 @@ def alertmanager(home: Path, configuration: dict[str, Any]) -> Iterator[str]:
 
 def _answers(server: Server) -> bool:
     try:
-        return bool(server.query("vector(1)"))
+        return get(f"{server.url}/-/ready", timeout_s=10).status == 200 and bool(server.query("vector(1)"))
     except OSError:
         return False
 

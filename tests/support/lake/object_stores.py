@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
 
+from tests.support.http_requests import get
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
@@ -91,8 +92,8 @@ class Minio:
             self.process.send_signal(signal.SIGCONT)
 
     def is_ready(self) -> bool:
-        with suppress(OSError), urllib.request.urlopen(f"{self.endpoint}/minio/health/cluster", timeout=5):  # noqa: S310
-            return True
+        with suppress(OSError):
+            return get(f"{self.endpoint}/minio/health/cluster", timeout_s=5).status == 200
         return False
 
 
