@@ -37,19 +37,31 @@ def cut(file):
     file.write_bytes(file.read_bytes()[:-40])
 
 
-def empty_checkpoint(table):
+def new_checkpoint(table):
     DeltaTable(table).create_checkpoint()
-    next(table.glob("_delta_log/*.checkpoint.parquet")).write_bytes(b"")
+    return next(table.glob("_delta_log/*.checkpoint.parquet"))
+
+
+def empty_needed_checkpoint(table):
+    new_checkpoint(table).write_bytes(b"")
+    min(table.glob("_delta_log/*.json")).unlink()  # as after a day
+
+
+def test_an_empty_checkpoint_does_no_harm_while_the_log_has_all_commits(exported):
+    new_checkpoint(exported.folder / "units").write_bytes(b"")
+    assert exported.anew().run() == []
+    assert exported.ask("SELECT count(*) FROM units") == [(4,)]
 
 
 @pytest.mark.parametrize(
     ("damage", "cause"),
     [
-        (empty_checkpoint, r"_delta_log/0+1\.checkpoint\.parquet is damaged"),
+        (empty_needed_checkpoint, r"_delta_log/0+1\.checkpoint\.parquet is damaged"),
+        (lambda table: cut(new_checkpoint(table)), r"_delta_log/0+1\.checkpoint\.parquet is damaged"),
         (lambda table: cut(max(table.glob("_delta_log/*.json"))), r"_delta_log/0+1\.json is damaged"),
         (lambda table: min(table.glob("_delta_log/*.json")).unlink(), "its version 0 is missing"),
     ],
-    ids=["checkpoint", "commit", "gap"],
+    ids=["empty checkpoint", "cut checkpoint", "commit", "gap"],
 )
 def test_a_damaged_log_is_named_with_its_fix(exported, damage, cause):
     damage(exported.folder / "units")
