@@ -482,12 +482,15 @@ def _sampled_events(
         *(rows[column] for column in (name_column, *_SCALAR_COLUMNS, *_MAP_COLUMNS)),
         pa.array(_hash_events(rows)),
     ]
-    for offset, *cells, values, attributes, copy in zip(*(column.to_pylist() for column in columns), strict=True):
+    cells_by_row = zip(*(column.to_pylist() for column in columns), strict=True)
+    for offset, *cells, value_pairs, attribute_pairs, copy in cells_by_row:
         position = f"{topic.name}/{partition}/{offset}"
         record = records[offset]
         record_fields = position, partition, record.key, record.timestamp * 1_000, odd_fields.get(offset, ())
+        values = dict(value_pairs or ())
+        attributes = dict(attribute_pairs or ())
         # `cells` are in the order of the fields from `time` to `checksum`.
-        event_fields: tuple[Any, ...] = *cells, dict(values or ()), dict(attributes or ()), copy
+        event_fields: tuple[Any, ...] = *cells, values, attributes, copy
         yield SampledEvent(*record_fields, *event_fields)
 
 

@@ -2,7 +2,7 @@
 
 import io
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Buffer, Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -17,8 +17,6 @@ from sinks.storage.file_cache import FileCache, cache_of
 from sinks.storage.protocol import BLOCK_BYTES, StoredFile, parallel_map
 
 if TYPE_CHECKING:
-    from collections.abc import Buffer
-
     from obstore import ObjectMeta
 
 

@@ -1,7 +1,7 @@
 """The `Storage` interface, and the code that its implementations share."""
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Buffer, Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from contextvars import copy_context
@@ -14,8 +14,6 @@ from zlib_ng import zlib_ng
 from contracts.errors import DamagedFile
 
 if TYPE_CHECKING:
-    from collections.abc import Buffer
-
     from sinks.storage.blocks import BlockReader
 
 LAKE_FILE: Final = "lake.json"

@@ -4,8 +4,6 @@ import itertools
 import json
 import threading
 import time
-import urllib.error
-import urllib.request
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -20,6 +18,7 @@ from tests.support.chaos.fleet import Member, fleet_of
 from tests.support.deployment.dashboard import queries
 from tests.support.deployment.deployment import Deployment, exposure, guardrail, outcome, pair
 from tests.support.deployment.prometheus import ALERTS, PrometheusMissing, Server, serving, sixty_times_faster
+from tests.support.http_requests import get
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.ports import free_port
 from tests.support.requirements import missing
@@ -83,12 +82,7 @@ class Pager:
     deployment: Deployment
 
     def page(self, path: str) -> tuple[int, str]:
-        try:
-            with urllib.request.urlopen(f"http://{self.address}{path}", timeout=10) as answer:
-                return answer.status, answer.read().decode()
-        except urllib.error.HTTPError as error:
-            with error:
-                return error.code, error.read().decode()
+        return get(f"http://{self.address}{path}", timeout_s=10)
 
     def ready(self) -> bool:
         try:

@@ -159,7 +159,9 @@ class PairedScore:
         """
         control_errors, candidate_errors = self._error_shares.sum(axis=0)
         control_absent, candidate_absent = self._is_absent.sum(axis=0)
-        excess = np.maximum([candidate_errors - control_errors, candidate_absent - control_absent], 0).sum()
+        excess_errors = np.maximum(candidate_errors - control_errors, 0)
+        excess_absent = np.maximum(candidate_absent - control_absent, 0)
+        excess = excess_errors + excess_absent
 
         control_filler, candidate_filler = self._means
         if excess:  # spread the penalty over all of the candidate's missing results
