@@ -1,6 +1,7 @@
 """A version of the project, with the dependencies of its own lock files."""
 # ruff: noqa: S607 - git, tar and make are those of the developer
 
+import hashlib
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -16,6 +17,21 @@ class Installation:
 
     sources: Path
     programs: Path
+
+    def run(self, program: Path, stdin: bytes) -> bytes:
+        """Return what a Python program prints in this version. Its imports come from this version's sources.
+
+        A commit never changes, so the output is saved. A second comparison then computes only the checkout's half.
+        """
+        text = program.read_text(encoding="utf-8")
+        saved = self.sources / "build" / "outputs" / hashlib.sha256(text.encode() + stdin).hexdigest()
+        if not saved.exists():
+            output = subprocess.check_output([self.programs / "python", "-c", text], input=stdin, cwd=self.sources)
+            saved.parent.mkdir(parents=True, exist_ok=True)
+            partial = saved.with_suffix(".partial")
+            partial.write_bytes(output)
+            partial.replace(saved)
+        return saved.read_bytes()
 
 
 CHECKOUT: Final = Installation(ROOT, Path(sys.executable).parent)

@@ -6,7 +6,6 @@ both versions have the same inputs even after they have disagreed.
 
 import json
 import multiprocessing
-import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -68,8 +67,7 @@ def _compare_batch(earlier: Installation, seeds: range) -> list[Results]:
         recordings.append(worker.recording)
         readouts |= {f"seed {seed}, day {morning.day}": morning.readout for morning in history.mornings}
 
-    command = [earlier.programs / "python", "-c", _PLAYER.read_text()]  # with -c, imports come from its own sources
-    output = subprocess.check_output(command, input=msgspec.json.encode(recordings), cwd=earlier.sources)
+    output = earlier.run(_PLAYER, msgspec.json.encode(recordings))
     return [
         Results(name, "readout", json.loads(line), json.loads(msgspec.json.encode(readout)))
         for (name, readout), line in zip(readouts.items(), output.splitlines(), strict=True)

@@ -1,7 +1,6 @@
 """The ordinary services of `benchmarks.laws`, with each change that a law makes to them."""
 
 import json
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -29,6 +28,4 @@ def _decide_in(earlier: Installation, services: list[Service]) -> list[str]:
     for service in services:
         events = [event._replace(value=event.value.decode()) for event in service.events()]
         lines.append(json.dumps([service.flag_file(), events, DAYS]))
-    program = Path(decisions.__file__).read_text(encoding="utf-8")  # with -c, imports come from its own sources
-    command = [earlier.programs / "python", "-c", program]
-    return subprocess.check_output(command, input="\n".join(lines), cwd=earlier.sources, text=True).splitlines()
+    return earlier.run(Path(decisions.__file__), "\n".join(lines).encode()).decode().splitlines()
