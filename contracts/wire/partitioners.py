@@ -20,6 +20,8 @@ _FACTOR: Final = np.uint32(0x5BD1E995)
 _ROTATION: Final = np.uint32(24)
 _LAST_ROTATIONS: Final = (np.uint32(13), np.uint32(15))
 _MASKS: Final = np.array([0, 0xFF, 0xFFFF, 0xFFFFFF, 0xFFFFFFFF], dtype=np.uint32)  # by number of bytes
+_BLOCK_KEYS: Final = 32_768
+"""Each word takes a pass over all keys. So many keys stay in the processor's cache, which saves a third of the time."""
 
 _FNV_OFFSET: Final = 0x811C9DC5
 _FNV_PRIME: Final = 0x01000193
@@ -38,6 +40,10 @@ def partition_of_hashes(hashes: npt.NDArray[np.uint64], partitions: int) -> npt.
 
 def unit_hashes(units: Sequence[str] | pa.StringArray) -> npt.NDArray[np.uint64]:
     """Return a 64-bit hash of each unit ID: its murmur2 hash, followed by its last four bytes."""
+    if len(units) > _BLOCK_KEYS:
+        firsts = range(0, len(units), _BLOCK_KEYS)
+        return np.concatenate([unit_hashes(units[first : first + _BLOCK_KEYS]) for first in firsts])
+
     words, starts, lengths = _words(units)
     last = words[starts + np.maximum(lengths - 4, 0)] & _MASKS[np.minimum(lengths, 4)]
     return _murmur2(words, starts, lengths).astype(np.uint64) << np.uint64(32) | last

@@ -7,7 +7,7 @@ import pyarrow as pa
 
 from contracts.flags import Metric
 from signals.unit_values.observations import IGNORED, EventArrays, StepArrays
-from unit_metrics.kernel.arrays import hash_rows, order_by_unit
+from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.call_outcomes import TimedOutcomes
 from unit_metrics.kernel.calls import Attempts
 from unit_metrics.kernel.duplicates import Copies, hash_copies
@@ -43,8 +43,7 @@ def combine_steps(metric: Metric, events: EventArrays, readings: EventArrays) ->
 
 
 def _distinct_attempts(events: StepArrays) -> Attempts:
-    rows = np.flatnonzero(events.is_exposure)
-    rows = rows[order_by_unit(events.unit[rows], events.time[rows])]
+    rows = events.rows_by_unit(events.is_exposure)
     copies = Copies.without_versions(events.copy[rows], events.time[rows], events.checksum[rows])
     distinct = events.at(rows[~copies.find_duplicates()])
     return Attempts(

@@ -36,7 +36,7 @@ class MetricTimeline:
     @cached_property
     def exposures(self) -> EventArrays:
         """All exposures, including any outside the test, in order of unit and time."""
-        return EventArrays.select(self.observations, np.flatnonzero(self.observations.is_exposure)).by_unit()
+        return EventArrays.select(self.observations, self.observations.rows_by_unit(self.observations.is_exposure))
 
     @cached_property
     def tested_exposures(self) -> EventArrays:
@@ -154,8 +154,8 @@ class TimelineEntries:
         if not len(pending):
             return final
         pending = pending[np.argsort(self.exposures.unit[rows[pending]])]  # lookups in order are three times as fast
-        entries = self.exposures.at(rows[pending])
-        return final.with_values(pending, self._timeline.values(entries.unit, entries.time, at))
+        unit, entered_at = self.exposures.unit[rows[pending]], self.exposures.time[rows[pending]]
+        return final.with_values(pending, self._timeline.values(unit, entered_at, at))
 
 
 def reentry_period(metric: Metric | RatioMetric) -> Duration:

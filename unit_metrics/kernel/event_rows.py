@@ -53,6 +53,11 @@ class EventRows:
         """Return the events in order of unit and time."""
         return self.at(order_by_unit(self.unit, self.time))
 
+    def rows_by_unit(self, is_chosen: Booleans) -> Integers:
+        """Return the rows of some events in order of unit and time, so that their columns are copied only once."""
+        rows = np.flatnonzero(is_chosen)
+        return rows[order_by_unit(self.unit[rows], self.time[rows])]
+
     def by_variation(self) -> Self:
         """Return the events in order of variation. Events of one variation keep their order."""
         return self.at(np.argsort(self.variation.astype(np.int16), kind="stable"))
