@@ -201,7 +201,7 @@ class _Adviser:
 
         is_internal = assessment.state == "internal"
         blockers = self._objections_to(self.policy.proofs)
-        blockers += self._too_few_units(MIN_UNITS_FOR_ROUTE) if is_internal else self._canary_blockers()
+        blockers += self._too_few_units() if is_internal else self._canary_blockers()
         if blockers:
             return CandidateAdvice(self.policy.waiting, blockers)
         return (
@@ -410,12 +410,12 @@ class _Adviser:
             return CandidateAdvice(self.policy.halted, [*self._explain(Cause.INTERRUPTED, halt=halt.reason), *reasons])
         return CandidateAdvice("keep_control", [*reasons_of(self.assessment, [halt.reason]), *reasons])
 
-    def _too_few_units(self, minimum: int) -> Iterator[ReasonRow]:
-        """Yield a reason to wait if the candidate has fewer than `minimum` units."""
+    def _too_few_units(self) -> Iterator[ReasonRow]:
+        """Yield a reason to wait if the candidate has too few units to show that its route runs."""
         units = self.assessment.observed.units[self.assessment.names.candidate]
-        if units < minimum:
+        if units < MIN_UNITS_FOR_ROUTE:
             unit = unit_name(self.assessment.contract.assignment_unit)
-            yield from self._explain(Cause.FEW_UNITS, units=units, minimum=minimum, unit=unit)
+            yield from self._explain(Cause.FEW_UNITS, units=units, minimum=MIN_UNITS_FOR_ROUTE, unit=unit)
 
     def _objections_to(self, names: Sequence[ProofName]) -> list[ReasonRow]:
         """Return the objections of these proofs. Values that are far worse come first."""

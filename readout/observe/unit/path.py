@@ -167,8 +167,8 @@ def _find_unit(lake: str | Path, unit: str, connection: duckdb.DuckDBPyConnectio
         length = timedelta(microseconds=contract_of(window["contract_version"]).window_us)
         return {**window, "end": window["start"] + length}
 
-    records = _rows(connection, _RECORDS, unit=unit)
-    windows = [*map(with_end, _rows(connection, _WINDOWS, unit=unit))]
+    records = _rows(connection, _RECORDS, unit)
+    windows = [*map(with_end, _rows(connection, _WINDOWS, unit))]
     by_flag = _records_by_flag(records, windows, flag_keys(connection))
     [(lake_records,)] = connection.sql("SELECT sum(next_offset - first_offset) FROM source.logs").fetchall()
     return UnitLookup(lake, unit, by_flag, windows, with_other_units, lake_records or 0)
@@ -216,7 +216,7 @@ def explain_unknown_unit(lake: str | Path, unit: str) -> UnknownUnit:
     return UnknownUnit(f"{no_record}; check the ID, unless it is from before {first_day}: older records were deleted")
 
 
-def _rows(connection: duckdb.DuckDBPyConnection, query: str, **parameters: str) -> list[Row]:
-    """Return the rows of a query by column name."""
-    table = connection.sql(query, params=parameters or None).to_arrow_table()
+def _rows(connection: duckdb.DuckDBPyConnection, query: str, unit: str) -> list[Row]:
+    """Return the rows of a query about `$unit`, by column name."""
+    table = connection.sql(query, params={"unit": unit}).to_arrow_table()
     return table.to_pylist(maps_as_pydicts="strict")  # type: ignore[no-any-return]
