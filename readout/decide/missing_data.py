@@ -370,7 +370,8 @@ class _CompletenessCheck:
         This applies only if the other variation has an event for each call.
         """
         is_per_request = all(map(is_expected_per_request, self.metric.parts))
-        expects_events = self._should_report_every_unit or not self._declares_missing
+        is_missing_declared = isinstance(self.metric, Metric) and declares_missing(self.metric)
+        expects_events = self._should_report_every_unit or not is_missing_declared
         if not is_per_request or not expects_events:
             return
         if not self.sample.later_call_share or not _has_event_per_call(self.reference):
@@ -541,10 +542,6 @@ class _CompletenessCheck:
     @property
     def _has_default_value(self) -> bool:
         return isinstance(self.metric, Metric) and self.metric.missing is not None
-
-    @property
-    def _declares_missing(self) -> bool:
-        return isinstance(self.metric, Metric) and declares_missing(self.metric)
 
     @property
     def _reads_guardrail(self) -> bool:

@@ -148,8 +148,9 @@ class _Format2:
         names = contract.allocation or [name for name in contract.variations if name in self.units]
         control = contract.control
         candidates = [name for name in names if name != control]
+        days = (self.last - self.first) / timedelta(days=1) if self.first and self.last else 0.0
         # `lately` has the number of units of the last seven days.
-        recent_days = min(self._days, 7)
+        recent_days = min(days, 7)
 
         units = {name: self.units.get(name, 0) for name in (control, *candidates) if name}
         per_day = {name: count / recent_days for name, count in self.lately.items() if recent_days}
@@ -173,10 +174,6 @@ class _Format2:
             deleted=self.deleted,
             has_equal_budget=True,
         )
-
-    @property
-    def _days(self) -> float:
-        return (self.last - self.first) / timedelta(days=1) if self.first and self.last else 0.0
 
     def _holds(self, signal: ObservedSignal) -> bool:
         """Return whether a signal held the release in version 0.1.0: while open, and a severe issue for a day."""

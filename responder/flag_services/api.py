@@ -10,7 +10,7 @@ from http import HTTPStatus
 from http.client import HTTPException
 from typing import Any, Final
 from urllib.error import HTTPError
-from urllib.request import HTTPRedirectHandler, HTTPSHandler, OpenerDirector, Request, build_opener
+from urllib.request import HTTPRedirectHandler, HTTPSHandler, Request, build_opener
 
 from responder.flag_services.rollback import ChangeUnconfirmed, FlagServiceUnavailable, RollbackRefused
 from runtime.tls import tls_context
@@ -60,10 +60,6 @@ class BadRequest(HttpRefusal):
 _REFUSALS: Final[Mapping[int, type[HttpRefusal]]] = {400: BadRequest, 401: Unauthorized, 403: Forbidden, 404: NotFound}
 
 
-def _opener() -> OpenerDirector:
-    return build_opener(_NoRedirects, HTTPSHandler(context=tls_context()))
-
-
 @dataclass(slots=True)
 class ApiClient:
     """A rate-limited HTTP client for one base URL."""
@@ -94,7 +90,8 @@ class ApiClient:
         outage_error = FlagServiceUnavailable if method == "GET" else ChangeUnconfirmed
         self._wait_for_rate_limit()
         try:
-            with _opener().open(request, timeout=_TIMEOUT_S) as response:
+            opener = build_opener(_NoRedirects, HTTPSHandler(context=tls_context()))
+            with opener.open(request, timeout=_TIMEOUT_S) as response:
                 return bytes(response.read())
         except HTTPError as error:
             has_body = _has_body(error)

@@ -43,7 +43,8 @@ def read_targeting(flag: PlannedFlag, environment: Json) -> Targeting:
         fix = f"end with a rollout to 100% that has the variants {flag.control} and {flag.candidate}"
         raise not_understood(f"its strategies must {fix}")
     *earlier, last = strategies
-    file_names = name_variations(flag, _named_values(last))
+    named_values = [{"name": variant["name"], "value": variant_value(variant)} for variant in last["variants"]]
+    file_names = name_variations(flag, named_values)
     names = {variant["name"]: name for variant, name in zip(last["variants"], file_names, strict=True)}
 
     def weights(strategy: Json) -> list[tuple[str, float]]:
@@ -105,10 +106,6 @@ def new_strategy(rule: TargetingRule, current: Targeting, sort_order: int) -> Js
         "segments": split_strategy.get("segments") or [],
         "variants": [variant | {"weight": TOTAL_WEIGHT, "weightType": "variable"}],
     }
-
-
-def _named_values(strategy: Json) -> list[Json]:
-    return [{"name": variant["name"], "value": variant_value(variant)} for variant in strategy["variants"]]
 
 
 def _is_for_everyone(strategy: Json) -> bool:

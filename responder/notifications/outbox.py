@@ -178,7 +178,8 @@ class Outbox:
 
     def _end(self, subject: str, now: Instant) -> None:
         """Resolve a subject's alerts, and let the subject open again. An alert's file stays until that is delivered."""
-        if self._is_waiting(subject) or subject in map(_subject_of, self._unsaved):
+        is_waiting = any(waiting.notification.subject == subject for waiting in self._waiting.values())
+        if is_waiting or subject in map(_subject_of, self._unsaved):
             return
         self._unrecorded.discard(subject)
         files = [file for file in self._list(dirname(subject)) if _subject_of(file) == subject]
@@ -198,9 +199,6 @@ class Outbox:
                 return False
             self._delete(file)
         return True
-
-    def _is_waiting(self, subject: str) -> bool:
-        return any(waiting.notification.subject == subject for waiting in self._waiting.values())
 
     def _read(self, file: str) -> _OpenAlert | None:
         try:
