@@ -66,6 +66,7 @@ class ExportProcess:
     def __init__(self, settings: Settings, export: TableExport, every: Duration) -> None:
         self._export = export
         self._every = every
+        self._poll_interval = min(every, POLL_INTERVAL)
         self.clock = export.clock
         self._failures = Failures()
         self._children = [
@@ -139,10 +140,6 @@ class ExportProcess:
     @property
     def _first_problem(self) -> str:
         return next(iter(self.problems), "")
-
-    @property
-    def _poll_interval(self) -> Duration:
-        return min(self._every, POLL_INTERVAL)
 
     def _problems_of(self, lane: Lane) -> list[str]:
         return [*filter(None, [self._failures.problem(lane.task)]), *lane.problems()]

@@ -1,6 +1,5 @@
 """The only file of the table `results`. Its metadata also says what each experiment's rows were computed from."""
 
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -45,11 +44,6 @@ class ResultsFile:
     @property
     def digest(self) -> str:
         return digest_of([RESULTS.definition, self.experiments])
-
-    def keep_only(self, experiments: Mapping[str, ExportedExperiment]) -> None:
-        """Replace the experiments, and drop the rows of all others."""
-        self.experiments = dict(experiments)
-        self.rows = {key: self.rows[key] for key in experiments}
 
     def withdraw(self, key: str, erasure: str) -> None:
         """Note that an experiment's units are removed. Its figures stay, but its sentences could name a unit."""

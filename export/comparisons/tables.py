@@ -228,7 +228,7 @@ class ComparisonsExport:
             new = {key: files.paths[spec.name] for key, (_, files) in computed.items()}
             self._destination.update(spec, existing, new, kept=existing - survey.obsolete)
 
-        results.keep_only(dict(_confirm(results.experiments, survey)))
+        results.experiments = dict(_confirm(results.experiments, survey))
         for key, (record, files) in computed.items():
             results.experiments[key] = record
             results.rows[key] = files.results

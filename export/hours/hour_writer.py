@@ -60,10 +60,9 @@ class HourWriter:
         overdue = self._overdue_hours(backlog)
         for _, together in groupby(self.existing, lambda table: table.rows):
             due = {table: self._writable_hours(table, backlog) for table in together}
+            overdue_together = {hour for table in due for hour in overdue[table]}
             try:
-                written = self._write_tables(
-                    due, set[int]().union(*map(overdue.__getitem__, due)), start_timer, progress
-                )
+                written = self._write_tables(due, overdue_together, start_timer, progress)
             except UnreadableHour as error:
                 if error.hour in due_events:  # writing it again would never end
                     raise
@@ -76,7 +75,7 @@ class HourWriter:
         """Return a table's due hours, except those that wait for an hour of `events_once`."""
         hours = {*backlog.due(table.spec.name)}
         if isinstance(table.rows, FromCalls) and (unwritten := {*backlog.due(EVENTS.name)}):
-            return {hour for hour in hours if unwritten.isdisjoint(self._hours_to_read(table, [hour]))}
+            return {hour for hour in hours if unwritten.isdisjoint(hours_to_read(table, self.plan.known, [hour]))}
         return hours
 
     @cached_property
@@ -96,11 +95,8 @@ class HourWriter:
         for table in self.existing:
             overdue[table] = {*backlog.longest_waiting(table.spec.name, self.plan.known.counts(table.part))}
             if isinstance(table.rows, FromCalls):
-                overdue[EVENTS_TABLE] |= self._hours_to_read(table, overdue[table])
+                overdue[EVENTS_TABLE] |= hours_to_read(table, self.plan.known, overdue[table])
         return overdue
-
-    def _hours_to_read(self, table: HourlyTable, hours: Iterable[int]) -> set[int]:
-        return hours_to_read(table, self.plan.known, hours)
 
     def _write_tables(
         self, due: _Due, overdue: set[int], start_timer: StartTimer, progress: Progress
@@ -190,7 +186,7 @@ class HourWriter:
         overused = self.plan.overused
         reader = CallReader(read_hour, known.rules, partial(find_overused, overused) if len(overused) else None)
         records = sum(known.counts(table.part).get(hour, 0) for hour in hours)
-        return reader.read(hours, self._hours_to_read(table, hours), records, scratch), not outdated
+        return reader.read(hours, hours_to_read(table, self.plan.known, hours), records, scratch), not outdated
 
     def _with_earlier_rows(
         self, spec: TableSpec, pieces: Iterable[pa.Table], hour: int, damage: Damage
@@ -212,9 +208,7 @@ def key_of(hour: int) -> str:
 def hour_of(key: str) -> int | None:
     """Return the hour of a file; None for another writer's file."""
     try:
-        return (
-            to_microseconds(datetime.fromisoformat(key.removeprefix("dt=").replace("/", "T")).replace(tzinfo=UTC))
-            // HOUR
-        )
+        start = datetime.fromisoformat(key.removeprefix("dt=").replace("/", "T"))
     except ValueError:
         return None
+    return to_microseconds(start.replace(tzinfo=UTC)) // HOUR

@@ -85,9 +85,11 @@ class KnownHours:
         """Return after how long an ID may be used again, for the events of an hour that have versions in any hour."""
         return self._windows.get(hour, NOTHING)
 
+    @cached_property
     def narrowed_attributes(self) -> Input:
-        """Return the lists of attributes that were shortened after rows had been stored."""
-        return self._narrowed_attributes
+        """The lists of attributes that were shortened after rows had been stored."""
+        narrowed = AttributeFilter(self.contracts).narrowed
+        return Input(checksum_of(narrowed)) if narrowed else NOTHING
 
     def attributes_without_flag(self, hour: int) -> Input:
         """Return the attributes that events without a flag keep, if an hour's day may have such events."""
@@ -141,11 +143,6 @@ class KnownHours:
         distinct = set[VersionedEvent]().union(*events.values())
         checksums = {event: checksum_of([event, _longest_window(newest, event)]) for event in distinct}
         return {hour: Input(sum(map(checksums.__getitem__, of_hour))) for hour, of_hour in events.items()}
-
-    @cached_property
-    def _narrowed_attributes(self) -> Input:
-        narrowed = AttributeFilter(self.contracts).narrowed
-        return Input(checksum_of(narrowed)) if narrowed else NOTHING
 
     @cached_property
     def _flagless_attributes(self) -> dict[int, Input]:

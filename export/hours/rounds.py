@@ -142,9 +142,8 @@ class DailyExport:
         plan = HourPlan(snapshot, shards, state.erasure, was_ever_swept=was_ever_swept)
         self.problems = {damage.name: self._describe(damage, state.erasure) for damage in plan.damage}
         self._frozen = {} if was_ever_swept else self._still_frozen(plan, existing)
-        HourWriter(self._lake, self._destination, plan, existing, self._frozen).write(
-            self._backlog, start_timer, progress
-        )
+        writer = HourWriter(self._lake, self._destination, plan, existing, self._frozen)
+        writer.write(self._backlog, start_timer, progress)
 
         if abs(self._clock() - (self._cached_at or 0)) >= CACHE_INTERVAL:
             self._store_index()

@@ -54,7 +54,7 @@ def event_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
     yield known.rows(Part.EVENTS, hour)
     yield known.links(SubjectKind.COPY, hour)
     yield known.windows(hour)
-    yield known.narrowed_attributes()
+    yield known.narrowed_attributes
     yield known.attributes_without_flag(hour)
     yield known.damaged_files(EVENTS.name, hour)
 
@@ -66,7 +66,7 @@ def call_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
     requests of other users change none of its earlier hours.
     """
     yield from _all_calls(known, hour)
-    yield known.narrowed_attributes()
+    yield known.narrowed_attributes
     yield known.attributes_without_flag(hour)
     for other in known.links(SubjectKind.CALL, hour).hours:  # an outcome is a call of its own if its attempt is dropped
         yield _corrections(known, other)
@@ -93,7 +93,7 @@ def call_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
 def fact_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
     yield known.rows(Part.FACTS, hour)
     yield Input(known.absent_values.get(hour // HOURS_PER_DAY, 0))
-    yield known.narrowed_attributes()
+    yield known.narrowed_attributes
     yield known.damaged_files(FACTS.name, hour)
 
 

@@ -96,11 +96,9 @@ class Calls:
         if len(flagless):
             others = np.setdiff1d(np.arange(len(outcomes)), flagless)
             rows = np.append(others, flagless)
-            reports, outcomes, attempt = (
-                reports.take(rows),
-                outcomes.at(rows),
-                np.append(attempt[others], their_attempts),
-            )
+            reports = reports.take(rows)
+            outcomes = outcomes.at(rows)
+            attempt = np.append(attempt[others], their_attempts)
         return cls(exposures, attempts, reports, outcomes, attempt, rules)
 
     @cached_property

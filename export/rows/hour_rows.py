@@ -68,9 +68,8 @@ def read_events(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch
         connection.execute("SET threads = 1")  # each thread has buffers of its own
         configure_for_entries(connection, connections=1)
         create_surplus_copies(connection, lake, no_progress)
-        yield from map(
-            AttributeFilter(lake.snapshot.contracts).apply, stream_batches(connection.sql(query), _BATCH_ROWS)
-        )
+        batches = stream_batches(connection.sql(query), _BATCH_ROWS)
+        yield from map(AttributeFilter(lake.snapshot.contracts).apply, batches)
 
 
 def read_facts(lake: LakePart, hours: Sequence[int], unjoined: Collection[MetricKey]) -> Iterator[pa.RecordBatch]:
