@@ -99,11 +99,9 @@ class _PartitionAuditor:
         """
         for _ in range(_MAX_ATTEMPTS):
             extended_report = deepcopy(report)
-            try:
+            with suppress(FilesMoved):
                 self._check_partition(lineage, extended_report)
-            except FilesMoved:
-                continue
-            return extended_report
+                return extended_report
         reason = f"workers replaced files of partition {lineage.partition} {_MAX_ATTEMPTS} times while they were read"
         report.mark_incomplete(reason, *_PARTITION_CHECKS)
         return report
@@ -155,8 +153,8 @@ class _PartitionAuditor:
         if report.since is not None:
             scope = scope_since(self.storage, manifest, files, past_closes, report.since)
         unread_files = {*files}.difference(scope.files)
-        report.leave_out("files", len(unread_files))
-        report.leave_out("facts", sum(file.rows for file in unread_files if file.table == "facts"))
+        report.left_out["files"] += len(unread_files)
+        report.left_out["facts"] += sum(file.rows for file in unread_files if file.table == "facts")
         offsets = self._store_manifest(manifest, scope, tables, report)
         store_files(self.storage, manifest, scope.files, tables, report)
         contracts = self._load_contracts(manifest, report)
@@ -196,7 +194,7 @@ class _PartitionAuditor:
         for topic in manifest.topics.values():
             first = scope.first_offsets.get(topic.name, topic.first_offset)
             tables.add("topics", [(topic.name, topic.first_offset, topic.next_offset, topic.closed_offset, first)])
-            report.leave_out("offsets", first - topic.first_offset)
+            report.left_out["offsets"] += first - topic.first_offset
             offsets += topic.next_offset - first
         if self.earlier_units is not None:
             tables.add_table("earlier_units", units_of_partition(self.earlier_units, manifest))
@@ -224,10 +222,9 @@ class _PartitionAuditor:
         for version in manifest.contracts:
             name = f"contracts/{version}.yaml"
             report.count("contracts", "contracts")
-            try:
+            contract = None
+            with suppress(ContractError, FileNotFoundError, UnicodeError):
                 contract = load_contract(self.storage.read(name).decode(), name)
-            except ContractError, FileNotFoundError, UnicodeError:
-                contract = None
             if contract is not None and contract.version == version:
                 contracts[version] = contract
             else:

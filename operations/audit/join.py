@@ -110,6 +110,8 @@ def closes_of(
         index for index, (old, new) in enumerate(pairwise(closes)) if new.closed_through < old.closed_through
     }
     full_closes = [index for index, close in enumerate(closes) if close.everything or index in before_rewinds]
+    full_closes.append(len(closes))  # stands for a close that is still to come
+
     for close_index, close in enumerate(closes):
         longest_window = max(
             (window_length for first_close, window_length in windows if first_close <= close_index), default=0
@@ -127,9 +129,7 @@ def closes_of(
         # This close allows no early events, so the windows that it closes never accept any.
         if not earliness:
             strict_through = max(strict_through, watermark)
-        full_close_position = bisect_left(full_closes, close_index)
-        has_full_close_ahead = full_close_position < len(full_closes)
-        next_full_close = full_closes[full_close_position] if has_full_close_ahead else len(closes)
+        next_full_close = full_closes[bisect_left(full_closes, close_index)]
         flag_closes.append(
             FlagClose(
                 checkpoint=close.seq,

@@ -4,6 +4,7 @@ import re
 import zlib
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from io import BytesIO
 from typing import Final
 
@@ -72,10 +73,8 @@ def _read(storage: Storage, manifest: Manifest, file: StoredFile) -> bytes | Non
     staged = getattr(file, "staged", None)
     # A worker may move a table file from its staging path at any moment, so try the final path again at the end.
     for name in (file.name, staged, file.name):
-        try:
+        with suppress(FileNotFoundError):
             return storage.read(name or file.name)
-        except FileNotFoundError:
-            continue
     if Lineage(storage, manifest.partition).seqs()[-1] > manifest.seq:
         raise FilesMoved(file.name)
     return None

@@ -106,8 +106,7 @@ class ReroutedRecords:
 
     def add_copies(self, records: Sequence[Record]) -> None:
         """Store the origin of each of these records that is a worker's copy of a misplaced record."""
-        if origins := [(origin,) for origin in _origins(records)]:
-            self._tables.add("copied", origins)
+        self._tables.add("copied", [(origin,) for origin in _origins(records)])
 
     def add_rerouted(self, manifest: Manifest, partition_tables: ScratchTables) -> None:
         """Store a partition's rerouted records, each of which must have a copy."""

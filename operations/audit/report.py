@@ -138,10 +138,6 @@ class AuditReport:
         for check in checks:
             self._checks[check].incomplete_reasons[reason] = None
 
-    def leave_out(self, items: Literal["offsets", "files", "facts"], number: int) -> None:
-        """Add to the number of items that `since` leaves out."""
-        self.left_out[items] += number
-
     def record_retention(self, table: str, since: Instant) -> None:
         """Record that retention has deleted a table's rows before `since`, which is 0 if it has deleted nothing."""
         if since > self.kept_since.get(table, 0):

@@ -172,7 +172,7 @@ def compare_units(
             if history.has_older_closes:
                 report.older_facts += trusted_facts
             else:
-                report.leave_out("facts", trusted_facts)
+                report.left_out["facts"] += trusted_facts
 
             stored_versions = _stored_versions(unit_rows)
             positions = chain(stored_versions, ((event.topic, event.offset) for event in unit_rows["records"]))
