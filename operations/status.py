@@ -4,7 +4,7 @@ import shutil
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from typing import Final, Literal, NamedTuple
 
@@ -381,20 +381,13 @@ def _open_signals(storage: Storage, now: Instant) -> Iterator[OngoingHarm]:
     still_open.sort(key=lambda signal: (signal.severity == "severe", signal.time), reverse=True)
 
     for signal in still_open:
-        fields = (
-            signal.id,
-            signal.flag_key,
-            signal.rule,
-            signal.variation,
-            signal.severity,
-            signal.time,
-            signal.summary,
+        harm = OngoingHarm(
+            signal.id, signal.flag_key, signal.rule, signal.variation, signal.severity, signal.time, signal.summary
         )
         rollback = status_of[signal.id].rollback
         if rollback and rollback.has_stopped(signal):
-            yield StoppedHarm(*fields, to_microseconds(rollback.changed_at))
-        else:
-            yield OngoingHarm(*fields)
+            harm = StoppedHarm(**asdict(harm), rolled_back_at=to_microseconds(rollback.changed_at))
+        yield harm
 
 
 def _count_refused(lake: str, now: Instant) -> list[_Refusals]:

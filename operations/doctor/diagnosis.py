@@ -5,7 +5,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from contracts.durations import Instant
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnknownFlag
 from contracts.text.formatting import count_of
 from contracts.times import parse_time_or_age
@@ -38,8 +37,7 @@ from runtime.clock import Clock
 from runtime.kafka.topic_reader import KafkaReader
 from runtime.kafka.topics import lossy_settings, offsets_since
 from runtime.settings import Settings
-from sinks.storage import Storage, open_storage
-from unit_metrics.history.retention_needs import RetentionShortfall
+from sinks.storage import open_storage
 
 DEFAULT_RECORDS: Final = 2_000
 """Records to read per partition. Three topics with 12 partitions give 72,000 records, which take seconds to read."""
@@ -103,7 +101,10 @@ def diagnose(
         sample = take_sample(reader, settings, files.contracts, limits, now)
         with suppress(KafkaError):  # the sample has the topics that cannot be read
             sample = replace(sample, lossy_settings=lossy_settings(settings, files.contracts))
-        sample = replace(sample, short_retention=_short_retention(settings, storage, now))
+        try:
+            sample = replace(sample, short_retention=known_shortfalls(settings, storage, now))
+        except EvidenceError:  # the report then says that retention was not checked
+            sample = replace(sample, short_retention=None)
         with suppress(EvidenceError):  # without the lake, every rejected record counts as unresolved
             sample = replace(sample, resolved=resolved_refusals(sample, storage))
         return run_checks(sample, files.errors, flag_key)
@@ -137,11 +138,3 @@ def run_checks(
             if passed := "; ".join(result.seen for result in flag_results if isinstance(result, PassedCheck)):
                 results.append(PassedCheck(f"{key}: {passed}"))
     return DoctorReport(sample, results)
-
-
-def _short_retention(settings: Settings, storage: Storage, now: Instant) -> list[RetentionShortfall] | None:
-    """Return the retention periods that are too short; None if the lake, which the doctor can do without, fails."""
-    try:
-        return known_shortfalls(settings, storage, now)
-    except EvidenceError:
-        return None

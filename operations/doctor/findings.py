@@ -2,6 +2,7 @@
 
 import textwrap
 import tomllib
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib.resources import files
@@ -157,8 +158,7 @@ class DoctorReport:
         yield Text()
         severities = [finding.explanation.severity for finding in self.findings]
         if severities:
-            counts = {severity: severities.count(severity) for severity in dict.fromkeys(severities)}
-            verdict = ", ".join(count_of(count, severity) for severity, count in counts.items())
+            verdict = ", ".join(count_of(count, severity) for severity, count in Counter(severities).items())
             yield Text(verdict, _STYLES[severities[0]])
         else:
             scope = " in what could be checked" if any(self.texts_of(NotChecked)) else ""

@@ -33,11 +33,8 @@ def check_shared_ids(flag: FlagSample) -> Iterator[CheckResult]:
     if (unit_id := shared_id(flag.exposures)) is not None:
         positions = [event.position for event in flag.exposures if event.unit == unit_id]
         summary = f"{SampleShare(len(positions), len(flag.exposures)).of('exposure', 'have')} the same unit ID."
-        yield DoctorFinding(
-            "shared_unit_id",
-            summary,
-            [FindingDetail(f"its ID is {shorten(unit_id, MAX_SHOWN_ID_LENGTH)}", positions[0])],
-        )
+        detail = FindingDetail(f"its ID is {shorten(unit_id, MAX_SHOWN_ID_LENGTH)}", positions[0])
+        yield DoctorFinding("shared_unit_id", summary, [detail])
 
 
 def shared_id(exposures: Sequence[SampledEvent]) -> str | None:
