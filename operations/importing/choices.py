@@ -161,9 +161,9 @@ class ImportQuestion(NamedTuple):
     """Whether the user may give several answers. The question's text then says how."""
 
     def __str__(self) -> str:
-        if self.takes_several:
+        if self.takes_several or not self.answers:
             return self.text
-        return f"{self.text} Answer with {' or '.join(map(str, self.answers))}." if self.answers else self.text
+        return f"{self.text} Answer with {' or '.join(map(str, self.answers))}."
 
 
 def choices_per_answer(choices: ImportChoices, questions: Sequence[ImportQuestion]) -> list[ImportChoices]:

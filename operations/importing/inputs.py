@@ -44,9 +44,12 @@ class ImportInputs:
         """A summary of each flag's events."""
 
     def read(self, files: Sequence[DataFile], choices: ImportChoices, digests: Sequence[str]) -> None:
-        """Read the files. `digests` has the SHA-256 of each file."""
+        """Read the files. `digests` has the SHA-256 of each file, which makes the IDs of mapped events unique."""
         if choices.source is not None:
-            self._map(files, _load_mapping(choices.source), digests)
+            mapping = _load_mapping(choices.source)
+            for file, digest in zip(files, digests, strict=True):
+                self._note(f"Reading {file.name} with a source file")
+                self._events.map(file.name, self._records(file), mapping, digest[:16])
         else:
             events = [*filter(has_events, files)]
             for file in events:
@@ -59,12 +62,6 @@ class ImportInputs:
         """Load the files as tables that must have the columns `titles`, and return those that have rows."""
         sheets = read_sheets(self._connection, files, titles, keep_others=True, reject=self._reject)
         return [sheet for sheet in sheets if sheet.select("line", "LIMIT 1")]
-
-    def _map(self, files: Sequence[DataFile], mapping: SourceMapping, digests: Sequence[str]) -> None:
-        """Map the records of the files to events with a source file. A file's digest makes its events' IDs unique."""
-        for file, digest in zip(files, digests, strict=True):
-            self._note(f"Reading {file.name} with a source file")
-            self._events.map(file.name, self._records(file), mapping, digest[:16])
 
     def _records(self, file: DataFile) -> Iterator[tuple[int, Fields]]:
         """Yield the line number and the fields of each row of a file. A table's cells are text."""

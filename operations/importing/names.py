@@ -52,7 +52,7 @@ FAILURE: Final = "fail|failed|failure|error|errored|time_?out|timed_out|rate_lim
 _CONTROL: Final = re.compile(
     r"(.+_)?(control|ctrl|baseline)(_.+)?|holdout|original|production|prod|current|old|default"
 )
-_SWITCHES: Final = ({"off": "on"}, {"false": "true"}, {"no": "yes"}, {"0": "1"}, {"disabled": "enabled"})
+_SWITCHES: Final = {"off": "on", "false": "true", "no": "yes", "0": "1", "disabled": "enabled"}
 
 _VERDICTS: Final = (
     ("pass", "fail"),
@@ -134,7 +134,7 @@ def control_of(variations: Collection[str]) -> str | None:
     if "control" in names:
         return names["control"]
     controls = [*filter(_CONTROL.fullmatch, names)]
-    controls += [off for switch in _SWITCHES for off, on in switch.items() if names.keys() == {off, on}]
+    controls += [off for off, on in _SWITCHES.items() if names.keys() == {off, on}]
     are_named_by_letters = {"a", "b"} <= names.keys() <= set("abcdef")
     if are_named_by_letters:
         controls.append("a")

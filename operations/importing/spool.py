@@ -3,7 +3,7 @@
 
 import zlib
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import batched
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -107,8 +107,7 @@ class EventSpool:
 
     def add(self, events: Iterable[SpooledEvent]) -> None:
         """Add events; the iterator must not be reading from the same connection."""
-        rows = iter(events)
-        while batch := [*islice(rows, _BATCH_ROWS)]:
+        for batch in batched(events, _BATCH_ROWS, strict=False):
             self._connection.from_arrow(pa.table([*zip(*batch, strict=True)], schema=_SCHEMA)).insert_into("spool")
 
     def add_query(self, query: str) -> None:

@@ -144,11 +144,8 @@ def _to_identifier(value: object) -> object:
 def _to_scalar(value: object) -> Any:  # noqa: ANN401 - whatever a record holds
     if type(value) in _SCALAR_TYPES:
         return value
-    if isinstance(value, Mapping) and value.keys() - {TYPE_FIELD} == {
-        "scale",
-        "value",
-    }:  # Debezium's VariableScaleDecimal
-        value = _read_decimal(value["value"], value["scale"])
+    if isinstance(value, Mapping) and value.keys() - {TYPE_FIELD} == {"scale", "value"}:
+        value = _read_decimal(value["value"], value["scale"])  # Debezium's VariableScaleDecimal
     return float(value) if isinstance(value, Decimal) else _to_identifier(value)
 
 

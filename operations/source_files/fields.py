@@ -223,8 +223,7 @@ def check_sources(texts: Texts, own_topics: Iterable[str]) -> tuple[dict[str, So
                 errors.append(read_yaml(text, file).error(["topic"], f"{topic} {taken[topic]}"))
                 contested.add(topic)
             taken.setdefault(topic, f"is in {file} too; put all its events into one file")
-        if not invalid:
-            definitions[file] = definition
+        definitions[file] = definition
     return {file: source for file, source in definitions.items() if contested.isdisjoint(source.topics)}, errors
 
 
