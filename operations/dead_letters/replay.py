@@ -43,11 +43,12 @@ def replay_letters(  # noqa: PLR0913 - one argument for each step
     summary = ReplaySummary()
     for batch in _batches(letters):
         decisions = decide(batch, sent, clock())
+        to_send = []
         for letter, decision in zip(batch, decisions, strict=True):
             summary.add(letter, decision)
-        to_send = [
-            (letter, decision) for letter, decision in zip(batch, decisions, strict=True) if decision.code == "send"
-        ]
+            if decision.code == "send":
+                to_send.append((letter, decision))
+
         if to_send and outbox is not None:
             positions = PositionSet(letter.position for letter, _ in to_send)
             ledger.begin(positions, ends, clock(), changed)

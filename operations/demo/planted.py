@@ -174,12 +174,8 @@ class _Script:
             self.send_outcome(conversation)
         if self.rng.random() < _GUARDRAIL_SHARE:
             at = self.time_after(conversation.at, 1)
-            self.send(
-                "guardrail",
-                conversation.unit,
-                self.factory.guardrail(conversation.unit, conversation.variation, at),
-                at,
-            )
+            body = self.factory.guardrail(conversation.unit, conversation.variation, at)
+            self.send("guardrail", conversation.unit, body, at)
 
     def send_outcome(
         self,

@@ -90,14 +90,12 @@ class EventFactory:
                 self._metrics.setdefault(metric.event, []).append(metric)
 
         experiment = contract.experiment
-        allocation = (experiment.allocation if experiment else None) or dict.fromkeys(contract.variations, 1.0)
-        self.assigned = tuple(allocation)
-        self.allocation = allocation
+        self.allocation = (experiment.allocation if experiment else None) or dict.fromkeys(contract.variations, 1.0)
 
     def variation(self, unit: str) -> str:
         """Return the variation that the flag assigns, always the same for a unit."""
         stable = random.Random(f"{self.contract.flag_key} {unit}")  # noqa: S311  # an assignment, not a secret
-        return stable.choices(self.assigned, [*self.allocation.values()])[0]
+        return stable.choices([*self.allocation], [*self.allocation.values()])[0]
 
     def exposure(self, unit: str, variation: str, at_us: Instant) -> dict[str, Any]:
         """Return an exposure with the variation's route in the contract."""
@@ -313,7 +311,7 @@ class LiveTraffic:
             {"timestamp": "yesterday"},
             {"flagKey": body["flagKey"] + "_typo"},
             {"variation": "unheard_of"},
-            {"variation": self._rng.choice(factory.assigned)},  # may differ from the assigned variation
+            {"variation": self._rng.choice([*factory.allocation])},  # may differ from the assigned variation
             {"promptVersion": "next"} if "promptVersion" in body else {"value": "much"},
             {"fallbackUsed": True} if "fallbackUsed" in body else {"unitId": ""},
             {},  # stands for JSON that is cut off

@@ -10,7 +10,7 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.errors import KafkaError, NotPermitted
 from contracts.flags import Metric
 from contracts.records import TopicOffsets
-from contracts.text.formatting import duration
+from contracts.text.formatting import duration, noun_for
 from operations.source_directory import source_texts
 from operations.source_files.fields import check_sources
 from operations.status import partition_states
@@ -64,8 +64,7 @@ def await_workers(settings: Settings, progress: Progress) -> str:
         if not unread:
             return relay_problem
         if time.monotonic() - changed_at >= timeout_s:
-            noun = "partitions" if len(unread) > 1 else "partition"
-            where = f"{noun} {', '.join(map(str, unread))}"
+            where = f"{noun_for(len(unread), 'partition')} {', '.join(map(str, unread))}"
             return f"no worker reads {where}, which may have records of the units: start a worker, then run this again"
         time.sleep(_POLL_INTERVAL_S)
 

@@ -279,7 +279,11 @@ class ErasureRequest:
                 "texts and numbers of other units' records."
             )
         if self.keep_facts:
-            yield from self._table_metric_warnings()
+            if names := sorted({metric.name for metric in self.metrics if metric.table}):
+                yield (
+                    f"--keep-facts changes the metrics from tables ({', '.join(names)}): their rows no longer match "
+                    "the renamed units. To keep a test's figures, save its readout first."
+                )
             return
 
         in_attributes = [mention for mention in sorted(self._result.rows.erased) if mention.column == "attributes"]
@@ -288,14 +292,6 @@ class ErasureRequest:
             yield (
                 f"Other units name {identifier} in their attribute {name}; they stay, with a pseudonym in its place. "
                 f"To remove them too: evidence forget --attribute {shlex.quote(f'{name}={value}')}"
-            )
-
-    def _table_metric_warnings(self) -> Iterator[str]:
-        """Yield a warning if --keep-facts breaks the match between units and the rows of a metric's table."""
-        if names := sorted({metric.name for metric in self.metrics if metric.table}):
-            yield (
-                f"--keep-facts changes the metrics from tables ({', '.join(names)}): their rows no longer match the "
-                "renamed units. To keep a test's figures, save its readout first."
             )
 
 

@@ -6,7 +6,7 @@ hashes, but an ID that has come back is in the lake again. So hashing the lake's
 
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
-from itertools import islice
+from itertools import batched
 from typing import Final, NamedTuple
 
 import msgspec
@@ -67,10 +67,9 @@ def copy_tombstones(settings: Settings) -> None:
     if not create_forgotten_topic(settings).made:
         unpublished.difference_update(*(copy.cutoffs.items() for copy in read_copies(settings, only_with_key=True)))
 
-    remaining = iter(unpublished)
     messages = []
-    while cutoffs := dict(islice(remaining, _TOMBSTONES_PER_RECORD)):
-        value = msgspec.json.encode(Tombstones(own.lake_id, cutoffs))
+    for cutoffs in batched(unpublished, _TOMBSTONES_PER_RECORD, strict=False):
+        value = msgspec.json.encode(Tombstones(own.lake_id, dict(cutoffs)))
         messages.append(SyntheticMessage(topic, sha256(value).hexdigest().encode(), value, Clock().now() // 1_000))
     publish(settings.librdkafka(), {topic: topic}, messages)
 
