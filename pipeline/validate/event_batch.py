@@ -4,10 +4,10 @@ Flag, variation, event and route repeat from event to event. So each combination
 seen, and its contract is looked up once; the columns of names are made from the numbers.
 """
 
-from collections.abc import Callable, Iterable, Sequence, Sized
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import chain, compress
+from itertools import compress
 from operator import attrgetter
 from typing import Any, Final
 
@@ -130,7 +130,6 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         self._arrays: dict[str, tuple[npt.NDArray[np.int32], pa.StringArray]] = {}
 
 
-_HEADER: Final = EVENT.field("headers").type.value_type
 _encode_json: Final = msgspec.json.Encoder().encode
 
 
@@ -180,12 +179,12 @@ def build_event_batch(
         "event_id": pa.array([struct.event_id or None for struct in structs], pa.string()),
         "trace_id": pa.array([struct.trace_id for struct in structs], pa.string()),
         "user_request_id": pa.array([struct.user_request_id for struct in structs], pa.string()),
-        "attributes": _map_column([struct.attributes for struct in structs]),
-        "segments": _list_column([struct.segments for struct in structs]),
+        "attributes": _nested_column("attributes", [struct.attributes for struct in structs]),
+        "segments": _nested_column("segments", [struct.segments for struct in structs]),
         "value": rows.values,
         "checksum": pa.array(rows.checksums),
         "key": pa.array([record.key for record in records], pa.binary()),
-        "headers": _header_column(rows.headers),
+        "headers": _nested_column("headers", [headers or None for headers in rows.headers]),
     }
     columns |= {name: names.column(name, rows.combinations) for name in names.columns}
     match kind:
@@ -256,13 +255,10 @@ def _offsets_of(records: Sequence[Record]) -> npt.NDArray[np.int64]:
     return np.fromiter(map(attrgetter("offset"), records), np.int64, count)
 
 
-def _map_column(maps: Sequence[dict[str, str] | None]) -> pa.MapArray:
-    non_null_cells = [cell for cell in maps if cell is not None]
-    if not non_null_cells:
-        return pa.nulls(len(maps), pa.map_(pa.string(), pa.string()))
-    keys = pa.array(list(chain.from_iterable(non_null_cells)), pa.string())
-    items = pa.array(list(chain.from_iterable(map(dict.values, non_null_cells))), pa.string())
-    return pa.MapArray.from_arrays(_list_offsets(maps, non_null_cells), keys, items)
+def _nested_column(name: str, cells: list[Any]) -> pa.Array:
+    """Return a column of lists or maps. Most are null in every row, and `pa.nulls` builds those faster."""
+    arrow_type = EVENT.field(name).type
+    return pa.nulls(len(cells), arrow_type) if cells.count(None) == len(cells) else pa.array(cells, arrow_type)
 
 
 def _json_column(maps: Sequence[dict[str, str] | None]) -> pa.DictionaryArray:
@@ -274,37 +270,6 @@ def _json_column(maps: Sequence[dict[str, str] | None]) -> pa.DictionaryArray:
 
 def _rare_text_column(texts: Sequence[str | bytes | None]) -> pa.StringArray:
     return pa.array(texts, pa.string()) if any(texts) else pa.nulls(len(texts), pa.string())
-
-
-def _list_column(lists: Sequence[list[str] | None]) -> pa.ListArray:
-    non_null_cells = [cell for cell in lists if cell is not None]
-    if not non_null_cells:
-        return pa.nulls(len(lists), pa.list_(pa.string()))
-    return pa.ListArray.from_arrays(
-        _list_offsets(lists, non_null_cells), pa.array(list(chain.from_iterable(non_null_cells)), pa.string())
-    )
-
-
-def _header_column(lists: Sequence[Headers]) -> pa.ListArray:
-    if not any(lists):
-        return pa.nulls(len(lists), pa.list_(_HEADER))
-    flat = list(chain.from_iterable(lists))
-    keys = pa.array([key for key, _ in flat], pa.string())
-    values = pa.array([value for _, value in flat], pa.binary())
-    pairs = pa.StructArray.from_arrays([keys, values], fields=list(_HEADER))
-    cells = [headers or None for headers in lists]
-    non_null_cells = [headers for headers in lists if headers]
-    return pa.ListArray.from_arrays(_list_offsets(cells, non_null_cells), pairs)
-
-
-def _list_offsets(cells: Sequence[Sized | None], non_null_cells: Sequence[Sized]) -> pa.Int32Array:
-    """Return the offsets of an Arrow list column, with null for each cell that is None."""
-    present = np.ones(len(cells), dtype=np.bool_)
-    if len(non_null_cells) < len(cells):
-        present[:] = [cell is not None for cell in cells]
-    ends = np.zeros(len(cells) + 1, dtype=np.int32)
-    ends[1:][present] = np.fromiter(map(len, non_null_cells), dtype=np.int32, count=len(non_null_cells))
-    return pa.array(np.cumsum(ends, dtype=np.int32), mask=np.append(~present, False))
 
 
 def _uniform_map_column(names: tuple[str, ...], numbers: npt.NDArray[np.float64]) -> pa.MapArray:
