@@ -130,12 +130,10 @@ def _open_cloudevent(text: bytes, headers: Headers) -> EnvelopeContent | None:
     if media.startswith(_CLOUDEVENTS_MEDIA_TYPE):
         if media != f"{_CLOUDEVENTS_MEDIA_TYPE}+json":
             remedy = f"Input should be one event as {_CLOUDEVENTS_MEDIA_TYPE}+json; publish a record for each event"
-            raise invalid_field("bad_framing", (_CONTENT_TYPE,), remedy, "cloudevents")
+            raise _bad_cloudevent(_CONTENT_TYPE, remedy)
         envelope = _parse_envelope(text)
         if envelope is None:
-            raise invalid_field(
-                "bad_framing", ("value",), "Input should be a JSON object, the envelope of one event", "cloudevents"
-            )
+            raise _bad_cloudevent("value", "Input should be a JSON object, the envelope of one event")
     elif _VERSION_HEADER in by_name:
         return _unwrap(_envelope_from_headers(by_name), text)
     else:
@@ -160,17 +158,13 @@ def _extract_data(envelope: _Envelope) -> bytes:
     data = bytes(envelope.data)
     encoded = envelope.data_base64
     if (data in (b"", b"null")) == (encoded is None):
-        raise invalid_field(
-            "bad_framing", ("data",), "Input should have the event as data, or else as data_base64", "cloudevents"
-        )
+        raise _bad_cloudevent("data", "Input should have the event as data, or else as data_base64")
     if encoded is None:
         return data
     try:
         return replace_half_pairs(b64decode(encoded, validate=True))
     except TypeError, ValueError:
-        raise invalid_field(
-            "bad_framing", ("data_base64",), "Input should be the event in base64", "cloudevents"
-        ) from None
+        raise _bad_cloudevent("data_base64", "Input should be the event in base64") from None
 
 
 def _unwrap(envelope: _Envelope, text: bytes | None = None) -> EnvelopeContent:
@@ -195,12 +189,14 @@ def _event_id(source: str, cloudevent_id: str) -> str:
 def _attribute_error(envelope: _Envelope) -> InvalidRecord:
     for name, value in zip(_ATTRIBUTES, _get_required_attributes(envelope), strict=True):
         if not value or not isinstance(value, str):
-            return invalid_field("bad_framing", (name,), "Input should be a text that is not empty", "cloudevents")
+            return _bad_cloudevent(name, "Input should be a text that is not empty")
     if envelope.specversion != "1.0":
-        return invalid_field(
-            "bad_framing", ("specversion",), "Input should be 1.0; update the producer's SDK", "cloudevents"
-        )
-    return invalid_field("bad_framing", ("time",), "Input should be an RFC 3339 time", "cloudevents")
+        return _bad_cloudevent("specversion", "Input should be 1.0; update the producer's SDK")
+    return _bad_cloudevent("time", "Input should be an RFC 3339 time")
+
+
+def _bad_cloudevent(attribute: str, remedy: str) -> InvalidRecord:
+    return invalid_field("bad_framing", (attribute,), remedy, "cloudevents")
 
 
 def _envelope_from_headers(headers: Mapping[str, bytes | None]) -> _Envelope:
