@@ -1,9 +1,8 @@
 """Where tasks run: the interface of an engine, and the default engine, which uses threads of this process."""
 
 import os
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Final, Protocol, Self
 
@@ -11,7 +10,7 @@ from unit_metrics.tasks.limits import usable_memory
 
 _MEMORY_PER_THREAD: Final = 500_000_000
 _MAX_THREADS: Final = 4
-_MAX_SUBMITTED: Final = 2 * _MAX_THREADS
+_MAX_TASKS_AHEAD: Final = 2 * _MAX_THREADS - 1  # besides the task whose result is awaited
 
 
 class Closable(Protocol):
@@ -57,16 +56,8 @@ class LocalEngine:
     def run[Result](self, function: Callable[[Any], Result], inputs: Sequence[object]) -> Iterator[Result]:
         if len(inputs) == 1:
             yield function(inputs[0])
-            return
-
-        # `Executor.map` would submit all tasks at once, and their results would pile up behind one slow task.
-        submitted = deque[Future[Result]]()
-        for task_input in inputs:
-            if len(submitted) == _MAX_SUBMITTED:
-                yield submitted.popleft().result()
-            submitted.append(self._pool.submit(function, task_input))
-        while submitted:
-            yield submitted.popleft().result()
+        else:  # without a buffer size, results would pile up behind one slow task
+            yield from self._pool.map(function, inputs, buffersize=_MAX_TASKS_AHEAD)
 
     def keep(self, function: Callable[[Any], Closable], inputs: Sequence[object]) -> Iterator[object]:
         for result in self.run(function, inputs):
@@ -77,10 +68,4 @@ class LocalEngine:
 def count_threads() -> int:
     """Return how many tasks run at a time: one per core, as far as memory allows."""
     fitting = max(usable_memory() // _MEMORY_PER_THREAD, 1)
-    return min(_usable_cores(), fitting, _MAX_THREADS)
-
-
-def _usable_cores() -> int:
-    if hasattr(os, "sched_getaffinity"):  # macOS lacks it
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+    return min(os.process_cpu_count() or 1, fitting, _MAX_THREADS)

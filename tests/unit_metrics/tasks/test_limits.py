@@ -72,5 +72,5 @@ def test_the_memory_of_a_container_limits_the_threads(tmp_path, monkeypatch, meg
     (tmp_path / "memory.current").write_text("0")
     (tmp_path / "memory.max").write_text(str(megabytes * MB))
     monkeypatch.setattr("unit_metrics.tasks.limits.CONTAINER", tmp_path)
-    monkeypatch.setattr("os.sched_getaffinity", lambda _: range(8), raising=False)
+    monkeypatch.setattr("os.process_cpu_count", lambda: 8)
     assert count_threads() == threads
