@@ -282,10 +282,6 @@ class WorkerMetrics(Collector):
 
     # the state at a scrape
 
-    def describe(self) -> Iterable[Metric]:
-        """Return nothing. Otherwise the registry would call `collect` before the worker is fully set up."""
-        return ()
-
     def collect(self) -> Iterator[Metric]:
         """Yield the gauges of the worker's state; values that are not known are left out."""
         families = {
