@@ -1,9 +1,7 @@
 """Serves /metrics and /livez from a thread, for processes without an event loop: the relay and the responder."""
 
-import asyncio
-import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Literal, NamedTuple
@@ -14,6 +12,7 @@ from prometheus_client.registry import Collector
 
 from runtime.settings import Settings
 from runtime.web_server import WebServer
+from unit_metrics.tasks.event_loop import EventLoopThread
 
 
 class PrometheusMetric(NamedTuple):
@@ -58,14 +57,9 @@ class ProcessMonitor(Collector):
         ProcessCollector(registry=registry)
 
         server = WebServer(partial(generate_latest, registry), {"live": self.why_not_live})
-        loop = asyncio.new_event_loop()
-        loop.run_until_complete(server.start(settings.web_host, port))
-        thread = threading.Thread(target=loop.run_forever, name="web", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            loop.call_soon_threadsafe(loop.stop)
-            thread.join()
-            loop.run_until_complete(server.close())
-            loop.close()
+        with closing(EventLoopThread()) as loop:
+            loop.run(server.start(settings.web_host, port))
+            try:
+                yield
+            finally:
+                loop.run(server.close())
