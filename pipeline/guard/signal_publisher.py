@@ -224,16 +224,13 @@ class SignalPublisher:
             for signal in self.store.known():
                 self._on_change(signal)
 
-    def _is_published(self, signal: Signal) -> bool:
-        with self._lock:
-            return _message_key(signal) in self._queue or _message_key(signal) in self._delivered
-
     def _enqueue(self, signal: Signal) -> bool:
         """Queue a signal unless this worker has done so before; return whether it is new."""
+        message = _message_key(signal)
         with self._lock:
-            if self._is_published(signal):
+            if message in self._queue or message in self._delivered:
                 return False
-            self._queue[_message_key(signal)] = self.store.with_incident_id(signal).model_copy(update=self._origin)
+            self._queue[message] = self.store.with_incident_id(signal).model_copy(update=self._origin)
             return True
 
     def _send(self) -> None:
