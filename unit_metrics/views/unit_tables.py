@@ -5,6 +5,7 @@ Unlike the view `comparison_…`, their columns do not depend on a flag file.
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -35,7 +36,7 @@ LeftOut = dict[Metric | RatioMetric, Sequence[TimeSpan]]
 
 def unit_rows(units: UnitSet, listed_attributes: Sequence[str] | None) -> Iterator[pa.Table]:
     """Yield the `UNIT_COLUMNS` of one variation's units, a block at a time. None keeps all attributes."""
-    return units.entries.map_blocks(_UnitRows(units.variation, listed_attributes))
+    return units.entries.map_blocks(partial(_unit_rows_in, units.variation, listed_attributes))
 
 
 def value_rows(population: ExperimentPopulation, candidate: str, left_out: LeftOut) -> Iterator[pa.Table]:
@@ -47,23 +48,19 @@ def value_rows(population: ExperimentPopulation, candidate: str, left_out: LeftO
             for metric, spans in left_out.items()
             if metric.unit == unit
         ]
-        for tables in cohort.units.control.entries.map_blocks(_ValueRows(cohort.names, cohort.weights, metrics)):
+        rows_in = partial(_value_rows_in, cohort.names, cohort.weights, metrics)
+        for tables in cohort.units.control.entries.map_blocks(rows_in):
             yield from tables
 
 
-@dataclass(frozen=True)
-class _UnitRows:
-    variation: str
-    listed_attributes: Sequence[str] | None
+def _unit_rows_in(variation: str, listed_attributes: Sequence[str] | None, block: EntryTable) -> pa.Table:
+    group = block.group(variation, PHASE_SCOPE)
+    columns = _entry_columns(group) | {name: pa.array(group[name]) for name in DETAILS}
+    columns["segments"] = decode_segments(group["segments"])
 
-    def __call__(self, block: EntryTable) -> pa.Table:
-        group = block.group(self.variation, PHASE_SCOPE)
-        columns = _entry_columns(group) | {name: pa.array(group[name]) for name in DETAILS}
-        columns["segments"] = decode_segments(group["segments"])
-
-        attributes = group["attributes"].dictionary_encode()  # many units share them, so they are decoded once
-        maps = decode_attributes(attributes.dictionary, self.listed_attributes)
-        return pa.table(columns | {"attributes": maps.take(attributes.indices)})
+    attributes = group["attributes"].dictionary_encode()  # many units share them, so they are decoded once
+    maps = decode_attributes(attributes.dictionary, listed_attributes)
+    return pa.table(columns | {"attributes": maps.take(attributes.indices)})
 
 
 @dataclass(frozen=True)
@@ -87,15 +84,11 @@ class _MetricValues:
         return pa.table(columns).filter(values.is_due & ~np.isnan(values.total))
 
 
-@dataclass(frozen=True)
-class _ValueRows:
-    variations: Sequence[str]
-    weights: UnitWeights
-    metrics: Sequence[_MetricValues]
-
-    def __call__(self, block: EntryTable) -> list[pa.Table]:
-        groups = [block.group(variation, PHASE_SCOPE) for variation in self.variations]
-        return [metric.rows_of(group, self.weights) for metric in self.metrics for group in groups]
+def _value_rows_in(
+    variations: Sequence[str], weights: UnitWeights, metrics: Sequence[_MetricValues], block: EntryTable
+) -> list[pa.Table]:
+    groups = [block.group(variation, PHASE_SCOPE) for variation in variations]
+    return [metric.rows_of(group, weights) for metric in metrics for group in groups]
 
 
 def _entry_columns(group: UnitGroup) -> dict[str, pa.Array]:
