@@ -124,9 +124,9 @@ class MentionEraser:
         for name, number in row.get("values") or ():
             if self._is_id(name, number):
                 mentions.add(IdMention(self._numbers[number], "values"))
-        mentions |= {IdMention(identifier, "key") for identifier in self._ids.intersection(_texts(row.get("key")))}
+        mentions |= {IdMention(identifier, "key") for identifier in self._ids.intersection(texts_in(row.get("key")))}
         for column in row.keys() - _NOT_FROM_RECORDS - {"attributes"}:
-            for text in _texts(row[column]):
+            for text in texts_in(row[column]):
                 mentions |= {IdMention(identifier, column) for identifier in self.in_text(text)}
         return mentions
 
@@ -278,15 +278,15 @@ def _is_long_number(identifier: str) -> bool:
     return match is not None and len(match["digits"]) >= MIN_SEARCHED_ID_LENGTH
 
 
-def _texts(cell: object) -> Iterator[str]:
-    """Yield all texts in a cell."""
+def texts_in(cell: object) -> Iterator[str]:
+    """Yield all texts in a cell or in parsed JSON. A number that equals an ID is an offset or a measurement."""
     if isinstance(cell, str):
         yield cell
     elif isinstance(cell, bytes):
         yield cell.decode(errors="surrogateescape")
     elif isinstance(cell, dict | list | tuple):
         for inner in cell.values() if isinstance(cell, dict) else cell:
-            yield from _texts(inner)
+            yield from texts_in(inner)
 
 
 def _as_text(cell: str | bytes | None, change: Callable[[str], str]) -> str | bytes | None:

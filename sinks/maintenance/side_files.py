@@ -8,7 +8,7 @@ from sinks.committing.archives import table_files
 from sinks.committing.commit import COMPACTION_MARKER
 from sinks.committing.lineage import newest_manifests
 from sinks.folders import Folder, UnitIds
-from sinks.maintenance.mentions import MentionEraser
+from sinks.maintenance.mentions import MentionEraser, texts_in
 from sinks.storage import Storage, parallel_map
 from sinks.storage.bundles import bundled_texts
 
@@ -73,7 +73,7 @@ def unreachable_files(storage: Storage, mentions: MentionEraser) -> Iterator[str
 
     def after_erasure(name: str) -> set[str]:  # a dry run has not erased anything
         erased = _erase_text(name, _read_text(storage, name), mentions)
-        return set().union(*map(mentions.in_text, _strings(_parse(erased))))
+        return set().union(*map(mentions.in_text, texts_in(_parse(erased))))
 
     yield from _report(storage, "fixed", in_file, _FIXED)
     yield from _report(storage, "mirrored", in_file, _MIRRORED)
@@ -140,12 +140,3 @@ def _erase(node: object, mentions: MentionEraser, fields: frozenset[str], *, is_
     if isinstance(node, list):
         return [_erase(element, mentions, fields, is_free_text=is_free_text) for element in node]
     return mentions.erase_value(node) if isinstance(node, str) and is_free_text else node
-
-
-def _strings(node: object) -> Iterator[str]:
-    """Yield the texts among the values of JSON. A number that equals an ID is an offset or a measurement."""
-    if isinstance(node, str):
-        yield node
-    elif isinstance(node, dict | list):
-        for child in node.values() if isinstance(node, dict) else node:
-            yield from _strings(child)
