@@ -429,13 +429,8 @@ def _fill_from_envelope(event: Struct, envelope: EnvelopeContent) -> Struct:
 
 
 def _concatenate_results(parts: Sequence[DecodedBatch]) -> DecodedBatch:
-    events = _concatenate_batches([part.events for part in parts])
-    unit_events = _concatenate_batches([part.unit_events for part in parts])
+    events = pa.concat_batches([part.events for part in parts])
+    unit_events = pa.concat_batches([part.unit_events for part in parts])
     refusals = tuple(chain.from_iterable(part.refused for part in parts))
     odd_fields = {offset: fields for part in parts for offset, fields in part.odd_fields.items()}
     return DecodedBatch(events, refusals, odd_fields, unit_events)
-
-
-def _concatenate_batches(batches: Sequence[pa.RecordBatch]) -> pa.RecordBatch:
-    table = pa.Table.from_batches(batches).unify_dictionaries().combine_chunks()
-    return next(iter(table.to_batches()), _NO_EVENTS)
