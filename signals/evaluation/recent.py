@@ -25,7 +25,7 @@ MAX_EVENTS: Final = 1_000_000
 """The maximum events per rule that compares with control. More would cost CPU time and add little statistical power."""
 
 _MAX_TOTAL: Final = 5_000_000
-"""The limit for all rules together. Each event takes 58 bytes."""
+"""The limit for all rules together. Each event takes 70 bytes, or about 120 in a rule on requests."""
 
 HISTORY_STEP_ROWS: Final = 1_000_000
 """A worker loads about this much of the rules' history between two evaluations, which takes a few seconds."""

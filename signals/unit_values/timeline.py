@@ -52,7 +52,7 @@ class MetricTimeline:
             readings = events.at(~events.is_exposure & (events.label == number))
             readings = deduplicate_readings(readings, self.contract.window.maximum)
             readings = combine_steps(part, events, readings)
-            by_part.append(readings.at(readings.value != IGNORED))
+            by_part.append(EventArrays.select(readings, np.flatnonzero(readings.value != IGNORED)))
         return by_part
 
     @cached_property
