@@ -2,7 +2,9 @@
 
 import ssl
 import threading
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from socketserver import StreamRequestHandler
 
 import pytest
 
@@ -28,6 +30,18 @@ class Endpoint(BaseHTTPRequestHandler):
         self.do_GET()
 
 
+class Mailbox(StreamRequestHandler):
+    """Accepts every email."""
+
+    def handle(self):
+        self.wfile.write(b"220 ready\r\n")
+        for command in self.rfile:
+            if command.upper().startswith(b"DATA"):
+                self.wfile.write(b"354 go on\r\n")
+                next(line for line in self.rfile if line == b".\r\n")
+            self.wfile.write(b"250 ok\r\n")
+
+
 @pytest.fixture
 def certificates(tmp_path):
     return make_certificates(tmp_path)
@@ -35,12 +49,18 @@ def certificates(tmp_path):
 
 @pytest.fixture
 def url(certificates):
+    with serve(Endpoint, certificates) as address:
+        yield f"https://{address}"
+
+
+@contextmanager
+def serve(handler, certificates):
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(certificates.broker)
-    with HTTPServer(("127.0.0.1", 0), Endpoint) as server:
+    with HTTPServer(("127.0.0.1", 0), handler) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        yield f"https://127.0.0.1:{server.server_port}"
+        yield f"127.0.0.1:{server.server_port}"
         server.shutdown()
 
 
@@ -61,13 +81,23 @@ def test_a_token_endpoint_may_have_a_private_authority(url, certificates, monkey
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_trusted", [True, False])
-def test_a_webhook_may_have_a_private_authority(url, certificates, monkeypatch, is_trusted):
+@pytest.mark.parametrize(
+    ("handler", "channel"),
+    [
+        (Endpoint, "jsons://{}"),
+        (Mailbox, "mailtos://{}?mode=ssl&smtp=127.0.0.1&from=a@example.com&to=b@example.com"),
+    ],
+    ids=["webhook", "email"],
+)
+def test_a_channel_may_have_a_private_authority(certificates, monkeypatch, handler, channel, is_trusted):
     monkeypatch.setattr(notifier, "_PAUSES_S", [0])
     if is_trusted:
         monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(certificates.ca))
-    channels, finished = Notifier([url.replace("https", "jsons")]), threading.Event()
+        monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
 
-    channels.send(Notification("Rolled back", ["Most requests failed."], "", needs_action=True), finished.set)
+    with serve(handler, certificates) as address:
+        channels, finished = Notifier([channel.format(address)]), threading.Event()
+        channels.send(Notification("Rolled back", ["Most requests failed."], "", needs_action=True), finished.set)
+        assert finished.wait(60)
 
-    assert finished.wait(60)
     assert bool(channels.failed_at[1]) is not is_trusted

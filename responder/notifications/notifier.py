@@ -2,13 +2,13 @@
 
 import logging
 import re
+import ssl
 import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import cache
-from ssl import SSLContext
-from typing import Any, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 from urllib.parse import unquote
 
 from contracts.errors import SettingsError
@@ -213,16 +213,26 @@ class _Channel:
 
 @cache
 def _allow_private_authorities_in_apprise() -> None:
-    """Adapt each TLS context that urllib3 makes in this process, since Apprise accepts none of ours."""
+    """Adapt each default TLS context of this process, since Apprise accepts none of ours.
+
+    Webhooks get theirs from urllib3. Email and other protocols get theirs from `ssl`.
+    """
     from urllib3 import connection  # noqa: PLC0415 - it comes with Apprise
     from urllib3.util import create_urllib3_context  # noqa: PLC0415
 
-    def create_context(*arguments: Any, **options: Any) -> SSLContext:  # noqa: ANN401 - passed on
-        context = create_urllib3_context(*arguments, **options)
+    connection.create_urllib3_context = _with_private_authorities(create_urllib3_context)  # type: ignore[attr-defined]
+    ssl.create_default_context = _with_private_authorities(ssl.create_default_context)
+
+
+def _with_private_authorities[**Arguments](
+    create: Callable[Arguments, ssl.SSLContext],
+) -> Callable[Arguments, ssl.SSLContext]:
+    def create_context(*arguments: Arguments.args, **options: Arguments.kwargs) -> ssl.SSLContext:
+        context = create(*arguments, **options)
         allow_private_authorities(context)
         return context
 
-    connection.create_urllib3_context = create_context  # type: ignore[attr-defined]
+    return create_context
 
 
 def _exits_within(seconds: float) -> bool:
