@@ -335,7 +335,12 @@ class _Analysis:
 
         Failed requests are cheap and fast, so an outage must not make control the harder one to match. But it
         excuses no harm that the candidate did meanwhile: all of the candidate's traffic must match the healthy control.
+
+        A metric to increase gets no excuse. Control's revenue without 3 of 7 days would be too easy to match.
         """
+        if self.metric.goal == "increase":
+            return None
+
         is_held_by_interval = verdict.cause == "interval" and verdict.name not in GOOD_VERDICTS
         if not (is_held_by_interval and self.context.has_only_control_failed and self.stats.without_outages):
             return None

@@ -68,6 +68,22 @@ def test_an_outage_of_control_excuses_no_harm_of_the_candidate(tmp_path, price, 
     assert (row(result, "cost").verdict, result.proposal) == (verdict, proposal), said(result)
 
 
+@pytest.mark.parametrize(("amount", "verdict", "proposal"), [(1, "worse", "pause"), (10, "as_good", "expand")])
+def test_an_outage_of_control_excuses_no_lost_revenue_of_returning_users(tmp_path, amount, verdict, proposal):
+    play = with_guardrail(tmp_path, metric("amount", "mean", "sum", "increase", "7d", event="bought", margin="10%"))
+    for day, unit, bucket in play.visits(1_200, 0, 14, per_day=0.8):
+        is_candidate = bucket < 0.5
+        variation = "candidate" if is_candidate else "control"
+        is_outage = 2 <= day < 5
+        fails = is_outage and not is_candidate and play.rng.random() < 0.3
+        play.call(day, unit, variation, 0 if fails else 0.6 + 0.2 * is_candidate, ran={"failed": fails})
+
+        spent = amount if is_outage and is_candidate else 10
+        play.send("outcomes", day + 2 * MINUTE, unit, variation, event="bought", amount=0 if fails else spent)
+    result = play.read()
+    assert (row(result, "extra").verdict, result.proposal) == (verdict, proposal), said(result)
+
+
 @pytest.mark.nightly(except_for=["account_id-60-True"])
 @pytest.mark.parametrize(
     ("attribute", "values", "follows_variation"),
