@@ -85,6 +85,23 @@ def test_the_last_hour_counts_each_request_once_whether_its_window_is_open_or_cl
     assert ActivityReader(play.storage, play.contract()).read(now) == activity
 
 
+def test_the_last_hour_reads_its_bills_but_no_earlier_events_without_a_flag(tmp_path):
+    play = Play(tmp_path)
+    play.send("outcomes", 0.1, "visitor", None, event="page_view")
+    play.date_last("outcomes", 0.1)
+    play.work(close=False)
+    [earlier_file] = newest_manifests(play.storage)[0].files
+
+    play.expose(0.5, "user", "control", userRequestId="r")
+    play.send("outcomes", 0.5, "user", None, event="ai_model_call", userRequestId="r", estimatedCost=0.042)
+    play.date_last("outcomes", 0.5)
+    play.work(close=False)
+    (tmp_path / earlier_file.name).unlink()
+
+    activity = read_activity(play.storage, play.contract(), to_microseconds(at(0.5 + MINUTE)))
+    assert activity.variations["control"].cost == 0.042
+
+
 def test_the_last_hour_is_the_same_if_a_growing_flag_is_read_in_parts(tmp_path, monkeypatch):
     play = PartitionedPlay(tmp_path, partitions=3, exclusions=["staff"])
     reader = ActivityReader(play.storage, play.contract())
