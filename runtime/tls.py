@@ -12,8 +12,8 @@ def tls_context(ca: Path | None = None) -> ssl.SSLContext:
 
 
 def allow_private_authorities(context: ssl.SSLContext) -> None:
-    """Verify the chain and the host name as librdkafka does.
+    """Turn off Python's strict checks. The chain and the host name are still verified.
 
-    Python's stricter checks reject most private authorities, which lack the key usage extension.
+    The strict checks reject most private authorities, which lack the key usage extension.
     """
-    context.verify_flags &= ~(ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT

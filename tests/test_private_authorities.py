@@ -5,6 +5,7 @@ import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from socketserver import StreamRequestHandler
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -68,6 +69,17 @@ def test_a_flag_service_may_have_a_private_authority(url, certificates, monkeypa
     with pytest.raises(FlagServiceUnavailable, match="SSLCertVerificationError"):
         ApiClient(url, {}).get("/")
     monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
+    assert ApiClient(url, {}).get("/")["access_token"] == "t"
+
+
+def test_a_flag_service_may_be_trusted_without_the_root_of_its_chain(url, certificates, monkeypatch, tmp_path):
+    own_certificate = tmp_path / "trusted.pem"
+    monkeypatch.setenv("SSL_CERT_FILE", str(own_certificate))
+
+    own_certificate.write_text(certificates.client.read_text())
+    with pytest.raises(FlagServiceUnavailable, match="SSLCertVerificationError"):
+        ApiClient(url, {}).get("/")
+    own_certificate.write_text(ssl.get_server_certificate(("127.0.0.1", urlsplit(url).port)))
     assert ApiClient(url, {}).get("/")["access_token"] == "t"
 
 

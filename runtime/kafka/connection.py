@@ -57,6 +57,7 @@ def _ssl_context(settings: Settings) -> ssl.SSLContext:
         raise SettingsError(
             f"EVIDENCE_KAFKA_SSL_CA={ca}: cannot read certificates ({error.strerror}); name a PEM file"
         ) from error
+    context.verify_flags &= ~ssl.VERIFY_X509_PARTIAL_CHAIN  # librdkafka also needs the root of the chain
     if cert is not None:
         password = settings.kafka_ssl_key_password
         try:
