@@ -215,14 +215,24 @@ function followStream(stream: Json, request: Request, role: Role, beganAt?: numb
   // In some SDKs, `tee` calls only the private `iterator`. Either method may call the other, so follow the outer one.
   let outerMethod: string | symbol | undefined;
   for (const method of [Symbol.asyncIterator, "iterator"]) {
-    const iterate = stream[method]?.bind(stream);
-    if (!iterate) continue;
-    stream[method] = () => {
+    const original = methodBehindProxy(stream, method);
+    if (!original) continue;
+    stream[method] = function () {
+      const iterate = original.bind(this ?? stream);
       outerMethod ??= method;
       return method === outerMethod ? follow(iterate) : iterate();
     };
   }
   const reader = new ChunkReader(request, role, beganAt); // last, so that a frozen stream does not hold the request
+}
+
+/**
+ * Returns the method that an assignment replaces. If the stream is a proxy, that is the method of its target.
+ *
+ * A tracer's proxy, such as Weave's, returns its own method, which calls the target's. Wrapping that would recurse.
+ */
+function methodBehindProxy(stream: Json, name: string | symbol): (() => AsyncIterator<unknown>) | undefined {
+  return Object.getOwnPropertyDescriptor(stream, name)?.value ?? Object.getPrototypeOf(stream)?.[name] ?? stream[name];
 }
 
 function awaitingModel(chunks: AsyncIterator<unknown>, request: Request): AsyncIterator<unknown> {

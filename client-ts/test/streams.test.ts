@@ -115,6 +115,35 @@ for (const method of ["iterator", Symbol.asyncIterator] as const) {
   });
 }
 
+type Chunks = AsyncIterable<unknown>;
+
+const PROXY_HANDLERS: Record<string, ProxyHandler<Chunks>> = {
+  "forwards everything": {},
+  "iterates over its target, as a tracer does": {
+    get(target, name) {
+      if (name !== Symbol.asyncIterator) return Reflect.get(target, name);
+      return async function* () {
+        yield* target;
+      };
+    },
+  },
+};
+for (const [behaviour, handler] of Object.entries(PROXY_HANDLERS)) {
+  test(`a stream is read and measured through a proxy that ${behaviour}`, async () => {
+    const { evidence, completions, recorded } = service(["stop"]);
+    const proxy = new Proxy<Chunks>(await completions.create({ ...question, stream: true }), handler);
+
+    let chunks = 0;
+    await drain(
+      evidence.run(assignment, (run) => run.answered(proxy)),
+      () => chunks++,
+    );
+
+    assert.equal(chunks, 1);
+    assert.deepEqual(await recorded(), ["answered", 10]);
+  });
+}
+
 const RETURNED: Record<string, (agent: AsyncGenerator<string>) => AsyncIterable<unknown> | Response> = {
   generator: (agent) => agent,
   "Node.js stream": (agent) => Readable.from(agent),
