@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Final, Literal, NamedTuple, get_args
 
 from contracts.flags import Metric, RatioMetric, margin_problem
+from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
 from readout.decide.early_events import has_early_events
@@ -335,10 +336,8 @@ class _Analysis:
 
         Failed requests are cheap and fast, so an outage must not make control the harder one to match. But it
         excuses no harm that the candidate did meanwhile: all of the candidate's traffic must match the healthy control.
-
-        A metric to increase gets no excuse. Control's revenue without 3 of 7 days would be too easy to match.
         """
-        if self.metric.goal == "increase":
+        if _may_worsen_with_fewer_events(self.metric):
             return None
 
         is_held_by_interval = verdict.cause == "interval" and verdict.name not in GOOD_VERDICTS
@@ -389,3 +388,13 @@ class _Analysis:
             (dominant, compare(dominant.others, self.metric, self.criteria)) for dominant in self.stats.dominant_units
         )
         return [(dominant, comparison) for dominant, comparison in comparisons if comparison.has_enough]
+
+
+def _may_worsen_with_fewer_events(metric: Metric | RatioMetric) -> bool:
+    """Return whether control's value without 3 of 7 days could be too easy to match.
+
+    Its revenue would be lower, and its shortest wait longer. More of its units would get the penalty `missing: 60`.
+    """
+    return metric.goal == "increase" or any(
+        aggregate_traits(part.aggregate).reduction.trend == "falls" or part.missing for part in metric.parts
+    )

@@ -84,6 +84,33 @@ def test_an_outage_of_control_excuses_no_lost_revenue_of_returning_users(tmp_pat
     assert (row(result, "extra").verdict, result.proposal) == (verdict, proposal), said(result)
 
 
+@pytest.mark.nightly(except_for=["minimum-True"])
+@pytest.mark.parametrize("is_harmed", [True, False])
+@pytest.mark.parametrize(
+    ("aggregate", "options", "event_share"),
+    [("min", {}, 1), ("first", {"missing": 60}, 0.3)],
+    ids=["minimum", "penalty"],
+)
+def test_an_outage_of_control_excuses_no_metric_that_rises_with_fewer_events(
+    tmp_path, aggregate, options, event_share, is_harmed
+):
+    wait = metric("minutes", "mean", aggregate, "decrease", "7d", event="resolved", margin="20%", **options)
+    play = with_guardrail(tmp_path, wait)
+    for day, unit, bucket in play.visits(2_000, 0, 14, per_day=1):
+        is_candidate = bucket < 0.5
+        variation = "candidate" if is_candidate else "control"
+        is_outage = 2 <= day < 7
+        fails = is_outage and not is_candidate and play.rng.random() < 0.3
+        play.call(day, unit, variation, 0 if fails else 0.6 + 0.2 * is_candidate, ran={"failed": fails})
+
+        minutes = play.rng.uniform(2, 20) * (2 if is_harmed and is_outage and is_candidate else 1)
+        is_unresolved = fails or (options and is_harmed and is_outage and is_candidate)
+        if play.rng.random() < event_share and not is_unresolved:
+            play.send("outcomes", day + 2 * MINUTE, unit, variation, event="resolved", minutes=minutes)
+    result = play.read()
+    assert (result.proposal == "expand") is not is_harmed, said(result)
+
+
 @pytest.mark.nightly(except_for=["account_id-60-True"])
 @pytest.mark.parametrize(
     ("attribute", "values", "follows_variation"),
