@@ -104,16 +104,14 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
     has_enough = all(has_enough_values(sample, metric) for sample in pair)
     finding = analysis.finding if has_enough else "open"
     loss = analysis.possible_loss
-    if (
-        finding == "open"
-        and isinstance(metric, Metric)
-        and [missing.kind for missing in missing_data] == ["rare_events"]
-    ):
+    if finding == "open" and [missing.kind for missing in missing_data] == ["rare_events"]:
         # The worst case ignores how many units have the event, so chance in that number need not widen it.
-        of_amounts = compare(with_equal_event_rates(pair), metric, criteria)
-        if of_amounts.finding in {"as_good", "better"} and of_amounts.margin == margin:
+        total = metric.parts[0]  # of a ratio, the numerator
+        totals = ControlAndCandidate(*(sample.parts[0] if sample.parts else sample for sample in pair))
+        of_amounts = compare(with_equal_event_rates(totals), total, criteria)
+        if total is metric and of_amounts.finding in {"as_good", "better"} and of_amounts.margin == margin:
             finding, loss = of_amounts.finding, of_amounts.loss or 0.0
-        elif metric.role == "guardrail" and of_amounts.effect and not looks_worse(of_amounts, metric):
+        elif metric.role == "guardrail" and not looks_worse(of_amounts, total):
             # The fewer events, the less is known of their amounts. So only a sign of larger amounts holds a guardrail.
             as_counted = replace(analysis, missing_data=())
             if as_counted.finding in {"as_good", "better"}:

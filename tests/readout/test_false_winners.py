@@ -227,6 +227,42 @@ def test_fewer_refunds_of_varying_amounts_hold_no_winner_unless_they_are_larger(
     assert play.read().proposal == proposal
 
 
+@pytest.mark.nightly(except_for=["1-expand"])
+@pytest.mark.parametrize(("refunds", "proposal"), [(1, "expand"), (0, "pause")])
+def test_a_single_refund_holds_no_winner(tmp_path, refunds, proposal):
+    play = with_guardrail(tmp_path, metric("amount", "mean", "sum", "decrease", event="refund", margin="10%"))
+    for number, day, unit, variation in serve_winner(play):
+        if number % 20 == 0 and (variation == "control" or (refunds and number == 960)):
+            play.send("outcomes", day + MINUTE, unit, variation, event="refund", amount=play.rng.lognormal(3, 0.7))
+    result = play.read()
+    assert result.proposal == proposal, said(result)
+
+
+@pytest.mark.nightly(except_for=["1-expand"])
+@pytest.mark.parametrize(("factor", "proposal"), [(1, "expand"), (2, "continue")])
+def test_fewer_refunds_per_revenue_hold_no_winner_unless_they_are_larger(tmp_path, factor, proposal):
+    metrics = {
+        "solved": SOLVED,
+        "revenue": metric("amount", "mean", "sum", "increase", event="bought"),
+        "refunds": metric("amount", "mean", "sum", "decrease", event="refund"),
+        "rate": {
+            "kind": "ratio",
+            "numerator": "refunds",
+            "denominator": "revenue",
+            "goal": "decrease",
+            "margin": "10%",
+        },
+    }
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["rate"])
+    for number, day, unit, variation in serve_winner(play):
+        play.send("outcomes", day + MINUTE, unit, variation, event="bought", amount=play.rng.uniform(20, 60))
+        if number % 10 < (1 if variation == "candidate" else 3):
+            amount = play.rng.lognormal(3, 0.7) * (factor if variation == "candidate" else 1)
+            play.send("outcomes", day + MINUTE, unit, variation, event="refund", amount=amount)
+    result = play.read()
+    assert result.proposal == proposal, said(result)
+
+
 def test_the_median_of_a_rare_sum_has_no_zeros(tmp_path):
     play = with_guardrail(tmp_path, metric("amount", "quantile", "sum", "decrease", event="refund", quantile=0.5))
     for number, day, unit, variation in serve_winner(play, count=1_000):
