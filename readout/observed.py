@@ -568,6 +568,11 @@ class ObservedRelease:
     is_outdated: bool = False
     """Whether a stored comparison predates an edit, a stage or a deletion, so that it must decide nothing."""
 
+    def failed_share(self, variation: str) -> float:
+        """Return the share of a variation's units with a failed request, plus the share with a cancelled request."""
+        failed_units = sum(self.marks.get(mark, {}).get(variation, 0) for mark in ("failed", "cancelled"))
+        return failed_units / max(self.units[variation], 1)
+
 
 def metrics_by_role(contract: Contract) -> list[Metric | RatioMetric]:
     """Return the primary metric, then the guardrail metrics, then all other metrics."""

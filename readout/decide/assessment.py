@@ -292,6 +292,7 @@ class CandidateAssessment:
             has_waited=entry_span > MAX_SOURCE_DELAY,
             has_dropped_events=self.dropped_events > 0,
             has_only_control_failed=self.stats.has_only_control_failed,
+            control_failed_share=self.observed.failed_share(self.names.control),
         )
         final_criteria = self._final_criteria(metric) if self.has_final_analysis else None
         return judge(metric, stats, self.criteria(metric), context, final_criteria)

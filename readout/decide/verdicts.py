@@ -71,6 +71,8 @@ class VerdictContext:
     """Whether different events were dropped as duplicates."""
     has_only_control_failed: bool = False
     """Whether there were outages, and all of them were control's."""
+    control_failed_share: float = 0.0
+    """The share of control's units with a failed or cancelled request."""
     sent_for_no: frozenset[str] = frozenset()
     """The names of the metrics whose event is sent for both answers."""
 
@@ -346,7 +348,21 @@ class _Analysis:
         healthy = replace(self, pair=self.stats.without_outages).judge()
         all_traffic = self.stats.without_outages._replace(candidate=self.pair.candidate)
         findings = (healthy.name, compare(all_traffic, self.metric, self.criteria).finding)
-        return healthy._replace(cause="outage") if all(name in GOOD_VERDICTS for name in findings) else None
+        is_excused = all(name in GOOD_VERDICTS for name in findings) and self._failures_explain(healthy.comparison)
+        return healthy._replace(cause="outage") if is_excused else None
+
+    def _failures_explain(self, healthy: MetricComparison) -> bool:
+        """Return whether control's failures explain why its value is lower with the outage than without.
+
+        If 9% of its units had a failure, they explain $0.91 against $1. At $0.78, its answers were cheaper too.
+        """
+        with_outage = self._comparison.pair.control.summary
+        without_outage = healthy.pair.control.summary
+        if with_outage is None or without_outage is None:
+            return False
+        explained = self.context.control_failed_share * abs(without_outage.value)
+        unexplained = without_outage.value - with_outage.value - explained
+        return unexplained <= MAX_HIDDEN_MARGIN_SHARE * healthy.absolute_margin
 
     def _interval_verdict(self) -> MetricVerdict:
         """Use the interval's finding as the verdict.

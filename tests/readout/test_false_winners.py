@@ -84,6 +84,19 @@ def test_an_outage_of_control_excuses_no_lost_revenue_of_returning_users(tmp_pat
     assert (row(result, "extra").verdict, result.proposal) == (verdict, proposal), said(result)
 
 
+@pytest.mark.parametrize(("control_price", "proposal"), [(0.3, "pause"), (1, "expand")])
+def test_an_outage_of_control_excuses_only_what_its_failures_explain(tmp_path, control_price, proposal):
+    play = Play(tmp_path)
+    for day, unit, variation in play.units(0, 14, 3_000):
+        is_candidate = variation == "candidate"
+        is_in_outage = not is_candidate and 1 <= day < 5
+        fails = is_in_outage and play.rng.random() < 0.4
+        cost = 0.01 if fails else control_price if is_in_outage else 1
+        play.call(day, unit, variation, 0.6 + 0.2 * is_candidate, cost, ran={"failed": fails})
+    result = play.read()
+    assert result.proposal == proposal, said(result)
+
+
 @pytest.mark.nightly(except_for=["minimum-True"])
 @pytest.mark.parametrize("is_harmed", [True, False])
 @pytest.mark.parametrize(

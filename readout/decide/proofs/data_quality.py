@@ -481,8 +481,7 @@ def _missing_data_objection(
     control, candidate = assessment.names
     variation, other = (candidate, control) if missing.is_of_candidate else (control, candidate)
     units = max(observed.units[variation], 1)
-    failed_units = sum(observed.marks.get(mark, {}).get(variation, 0) for mark in ("failed", "cancelled"))
-    failed_share = failed_units / units
+    failed_share = observed.failed_share(variation)
     refused_share = assessment.refused[missing.is_of_candidate] / units
     missing_share = 1 - missing.shares.actual
 
