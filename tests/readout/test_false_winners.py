@@ -1,5 +1,7 @@
 """Inputs that make a candidate look better than it is get no expansion. Their healthy twins do."""
 
+import re
+
 import pytest
 
 from readout.show.metric_words import footnotes
@@ -285,3 +287,15 @@ def test_the_median_of_a_rare_sum_has_no_zeros(tmp_path):
             )
     extra = row(play.read(), "extra")
     assert (extra.control_value, extra.value, extra.verdict) == (20, 40, "worse")
+
+
+@pytest.mark.parametrize("control_cost", [0, 0.5])
+def test_the_suggested_margin_accepts_the_price_of_a_trade_off(tmp_path, control_cost):
+    play = Play(tmp_path)
+    for day, unit, variation, rate in better(play, count=1_000):
+        play.call(day, unit, variation, rate, cost=1 if variation == "candidate" else control_cost)
+    [margin] = re.findall(r'write "margin: (.+?)"', said(play.read()))
+
+    cost = metric("cost", "mean", "mean", "decrease", margin=margin if "%" in margin else float(margin))
+    play.edit(metrics={"solved": SOLVED, "cost": cost})
+    assert row(play.read(), "cost").verdict == "as_good"

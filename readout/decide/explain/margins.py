@@ -19,7 +19,7 @@ def smallest_margin(row: MetricRow, max_share: float = math.inf) -> Margin | Non
     if row.could_lose is None or row.low is None or row.high is None or row.could_lose <= 0:
         return None
     control = abs(row.control_value or 0)
-    is_relative = row.allowed.is_relative
+    is_relative = row.allowed.is_relative and row.relative_low is not None  # no share of a control near 0 is enough
     harmful_limit = row.high if row.goal == "decrease" else -row.low
     possible_loss = row.could_lose * control if is_relative else row.could_lose  # in the metric's own unit
     absolute_loss = max(harmful_limit, possible_loss)
