@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Final, Literal, NamedTuple, get_args
 
 from contracts.flags import Metric, RatioMetric, margin_problem
+from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
 from readout.decide.early_events import has_early_events
@@ -70,6 +71,8 @@ class VerdictContext:
     """Whether different events were dropped as duplicates."""
     has_only_control_failed: bool = False
     """Whether there were outages, and all of them were control's."""
+    control_failed_share: float = 0.0
+    """The share of control's units with a failed or cancelled request."""
     sent_for_no: frozenset[str] = frozenset()
     """The names of the metrics whose event is sent for both answers."""
 
@@ -335,10 +338,8 @@ class _Analysis:
 
         Failed requests are cheap and fast, so an outage must not make control the harder one to match. But it
         excuses no harm that the candidate did meanwhile: all of the candidate's traffic must match the healthy control.
-
-        A metric to increase gets no excuse. Control's revenue without 3 of 7 days would be too easy to match.
         """
-        if self.metric.goal == "increase":
+        if _may_worsen_with_fewer_events(self.metric):
             return None
 
         is_held_by_interval = verdict.cause == "interval" and verdict.name not in GOOD_VERDICTS
@@ -347,7 +348,21 @@ class _Analysis:
         healthy = replace(self, pair=self.stats.without_outages).judge()
         all_traffic = self.stats.without_outages._replace(candidate=self.pair.candidate)
         findings = (healthy.name, compare(all_traffic, self.metric, self.criteria).finding)
-        return healthy._replace(cause="outage") if all(name in GOOD_VERDICTS for name in findings) else None
+        is_excused = all(name in GOOD_VERDICTS for name in findings) and self._failures_explain(healthy.comparison)
+        return healthy._replace(cause="outage") if is_excused else None
+
+    def _failures_explain(self, healthy: MetricComparison) -> bool:
+        """Return whether control's failures explain why its value is lower with the outage than without.
+
+        If 9% of its units had a failure, they explain $0.91 against $1. At $0.78, its answers were cheaper too.
+        """
+        with_outage = self._comparison.pair.control.summary
+        without_outage = healthy.pair.control.summary
+        if with_outage is None or without_outage is None:
+            return False
+        explained = self.context.control_failed_share * abs(without_outage.value)
+        unexplained = without_outage.value - with_outage.value - explained
+        return unexplained <= MAX_HIDDEN_MARGIN_SHARE * healthy.absolute_margin
 
     def _interval_verdict(self) -> MetricVerdict:
         """Use the interval's finding as the verdict.
@@ -389,3 +404,13 @@ class _Analysis:
             (dominant, compare(dominant.others, self.metric, self.criteria)) for dominant in self.stats.dominant_units
         )
         return [(dominant, comparison) for dominant, comparison in comparisons if comparison.has_enough]
+
+
+def _may_worsen_with_fewer_events(metric: Metric | RatioMetric) -> bool:
+    """Return whether control's value without 3 of 7 days could be too easy to match.
+
+    Its revenue would be lower, and its shortest wait longer. More of its units would get the penalty `missing: 60`.
+    """
+    return metric.goal == "increase" or any(
+        aggregate_traits(part.aggregate).reduction.trend == "falls" or part.missing for part in metric.parts
+    )

@@ -1,5 +1,7 @@
 """Inputs that make a candidate look better than it is get no expansion. Their healthy twins do."""
 
+import re
+
 import pytest
 
 from readout.show.metric_words import footnotes
@@ -82,6 +84,46 @@ def test_an_outage_of_control_excuses_no_lost_revenue_of_returning_users(tmp_pat
         play.send("outcomes", day + 2 * MINUTE, unit, variation, event="bought", amount=0 if fails else spent)
     result = play.read()
     assert (row(result, "extra").verdict, result.proposal) == (verdict, proposal), said(result)
+
+
+@pytest.mark.parametrize(("control_price", "proposal"), [(0.3, "pause"), (1, "expand")])
+def test_an_outage_of_control_excuses_only_what_its_failures_explain(tmp_path, control_price, proposal):
+    play = Play(tmp_path)
+    for day, unit, variation in play.units(0, 14, 3_000):
+        is_candidate = variation == "candidate"
+        is_in_outage = not is_candidate and 1 <= day < 5
+        fails = is_in_outage and play.rng.random() < 0.4
+        cost = 0.01 if fails else control_price if is_in_outage else 1
+        play.call(day, unit, variation, 0.6 + 0.2 * is_candidate, cost, ran={"failed": fails})
+    result = play.read()
+    assert result.proposal == proposal, said(result)
+
+
+@pytest.mark.nightly(except_for=["minimum-True"])
+@pytest.mark.parametrize("is_harmed", [True, False])
+@pytest.mark.parametrize(
+    ("aggregate", "options", "event_share"),
+    [("min", {}, 1), ("first", {"missing": 60}, 0.3)],
+    ids=["minimum", "penalty"],
+)
+def test_an_outage_of_control_excuses_no_metric_that_rises_with_fewer_events(
+    tmp_path, aggregate, options, event_share, is_harmed
+):
+    wait = metric("minutes", "mean", aggregate, "decrease", "7d", event="resolved", margin="20%", **options)
+    play = with_guardrail(tmp_path, wait)
+    for day, unit, bucket in play.visits(2_000, 0, 14, per_day=1):
+        is_candidate = bucket < 0.5
+        variation = "candidate" if is_candidate else "control"
+        is_outage = 2 <= day < 7
+        fails = is_outage and not is_candidate and play.rng.random() < 0.3
+        play.call(day, unit, variation, 0 if fails else 0.6 + 0.2 * is_candidate, ran={"failed": fails})
+
+        minutes = play.rng.uniform(2, 20) * (2 if is_harmed and is_outage and is_candidate else 1)
+        is_unresolved = fails or (options and is_harmed and is_outage and is_candidate)
+        if play.rng.random() < event_share and not is_unresolved:
+            play.send("outcomes", day + 2 * MINUTE, unit, variation, event="resolved", minutes=minutes)
+    result = play.read()
+    assert (result.proposal == "expand") is not is_harmed, said(result)
 
 
 @pytest.mark.nightly(except_for=["account_id-60-True"])
@@ -200,6 +242,42 @@ def test_fewer_refunds_of_varying_amounts_hold_no_winner_unless_they_are_larger(
     assert play.read().proposal == proposal
 
 
+@pytest.mark.nightly(except_for=["1-expand"])
+@pytest.mark.parametrize(("refunds", "proposal"), [(1, "expand"), (0, "pause")])
+def test_a_single_refund_holds_no_winner(tmp_path, refunds, proposal):
+    play = with_guardrail(tmp_path, metric("amount", "mean", "sum", "decrease", event="refund", margin="10%"))
+    for number, day, unit, variation in serve_winner(play):
+        if number % 20 == 0 and (variation == "control" or (refunds and number == 960)):
+            play.send("outcomes", day + MINUTE, unit, variation, event="refund", amount=play.rng.lognormal(3, 0.7))
+    result = play.read()
+    assert result.proposal == proposal, said(result)
+
+
+@pytest.mark.nightly(except_for=["1-expand"])
+@pytest.mark.parametrize(("factor", "proposal"), [(1, "expand"), (2, "continue")])
+def test_fewer_refunds_per_revenue_hold_no_winner_unless_they_are_larger(tmp_path, factor, proposal):
+    metrics = {
+        "solved": SOLVED,
+        "revenue": metric("amount", "mean", "sum", "increase", event="bought"),
+        "refunds": metric("amount", "mean", "sum", "decrease", event="refund"),
+        "rate": {
+            "kind": "ratio",
+            "numerator": "refunds",
+            "denominator": "revenue",
+            "goal": "decrease",
+            "margin": "10%",
+        },
+    }
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["rate"])
+    for number, day, unit, variation in serve_winner(play):
+        play.send("outcomes", day + MINUTE, unit, variation, event="bought", amount=play.rng.uniform(20, 60))
+        if number % 10 < (1 if variation == "candidate" else 3):
+            amount = play.rng.lognormal(3, 0.7) * (factor if variation == "candidate" else 1)
+            play.send("outcomes", day + MINUTE, unit, variation, event="refund", amount=amount)
+    result = play.read()
+    assert result.proposal == proposal, said(result)
+
+
 def test_the_median_of_a_rare_sum_has_no_zeros(tmp_path):
     play = with_guardrail(tmp_path, metric("amount", "quantile", "sum", "decrease", event="refund", quantile=0.5))
     for number, day, unit, variation in serve_winner(play, count=1_000):
@@ -209,3 +287,15 @@ def test_the_median_of_a_rare_sum_has_no_zeros(tmp_path):
             )
     extra = row(play.read(), "extra")
     assert (extra.control_value, extra.value, extra.verdict) == (20, 40, "worse")
+
+
+@pytest.mark.parametrize("control_cost", [0, 0.5])
+def test_the_suggested_margin_accepts_the_price_of_a_trade_off(tmp_path, control_cost):
+    play = Play(tmp_path)
+    for day, unit, variation, rate in better(play, count=1_000):
+        play.call(day, unit, variation, rate, cost=1 if variation == "candidate" else control_cost)
+    [margin] = re.findall(r'write "margin: (.+?)"', said(play.read()))
+
+    cost = metric("cost", "mean", "mean", "decrease", margin=margin if "%" in margin else float(margin))
+    play.edit(metrics={"solved": SOLVED, "cost": cost})
+    assert row(play.read(), "cost").verdict == "as_good"
