@@ -214,9 +214,10 @@ function followStream(stream: Json, request: Request, role: Role, beganAt?: numb
 
   // In some SDKs, `tee` calls only the private `iterator`. Either method may call the other, so follow the outer one.
   let outerMethod: string | symbol | undefined;
-  for (const method of [Symbol.asyncIterator, "iterator"]) {
+  // `iterator` comes first: if it is read-only, the assignment throws while the stream is still unchanged.
+  for (const method of ["iterator", Symbol.asyncIterator]) {
+    if (typeof stream[method] !== "function") continue; // a wrapper may keep its source under that name
     const original = methodBehindProxy(stream, method);
-    if (!original) continue;
     stream[method] = function () {
       const iterate = original.bind(this ?? stream);
       outerMethod ??= method;
@@ -231,7 +232,7 @@ function followStream(stream: Json, request: Request, role: Role, beganAt?: numb
  *
  * A tracer's proxy, such as Weave's, returns its own method, which calls the target's. Wrapping that would recurse.
  */
-function methodBehindProxy(stream: Json, name: string | symbol): (() => AsyncIterator<unknown>) | undefined {
+function methodBehindProxy(stream: Json, name: string | symbol): () => AsyncIterator<unknown> {
   return Object.getOwnPropertyDescriptor(stream, name)?.value ?? Object.getPrototypeOf(stream)?.[name] ?? stream[name];
 }
 

@@ -144,6 +144,42 @@ for (const [behaviour, handler] of Object.entries(PROXY_HANDLERS)) {
   });
 }
 
+const WRAPPERS: Record<string, (chunks: AsyncIterator<unknown>) => Chunks> = {
+  "keeps its source in a field named iterator": (iterator) => {
+    const wrapper = { iterator, [Symbol.asyncIterator]: () => wrapper.iterator };
+    return wrapper;
+  },
+  "keeps its source in another field": (source) => {
+    const wrapper = { source, [Symbol.asyncIterator]: () => wrapper.source };
+    return wrapper;
+  },
+};
+for (const [behaviour, wrap] of Object.entries(WRAPPERS)) {
+  test(`a stream is read and measured through a wrapper that ${behaviour}`, async () => {
+    const { evidence, completions, recorded } = service(["stop"]);
+    const stream = await completions.create({ ...question, stream: true });
+    const wrapper = wrap(stream[Symbol.asyncIterator]());
+
+    const chunks = [];
+    for await (const chunk of evidence.run(assignment, (run) => run.answered(wrapper))) chunks.push(chunk);
+
+    assert.equal(chunks.length, 1);
+    assert.deepEqual(await recorded(), ["answered", 10]);
+  });
+}
+
+test("a stream whose iterator method is read-only can still be read", async () => {
+  const { evidence, completions } = service(["stop"]);
+  const stream = await completions.create({ ...question, stream: true });
+  const iterate = () => stream[Symbol.asyncIterator]();
+  const wrapper = Object.defineProperty({ [Symbol.asyncIterator]: iterate }, "iterator", { get: () => iterate });
+
+  const chunks = [];
+  for await (const chunk of evidence.run(assignment, (run) => run.answered(wrapper))) chunks.push(chunk);
+
+  assert.equal(chunks.length, 1);
+});
+
 const RETURNED: Record<string, (agent: AsyncGenerator<string>) => AsyncIterable<unknown> | Response> = {
   generator: (agent) => agent,
   "Node.js stream": (agent) => Readable.from(agent),
