@@ -254,17 +254,22 @@ class EventSpool:
         """Return whether the spool and the published events share over a fifth of the rows of a span of time.
 
         A row is shared if it is repeated exactly, or meets the SQL condition `is_changed`. The span is that of these
-        rows. Either side may have further rows in it, such as late rows or those of another region.
+        rows. Either side may have further rows in it, such as late rows or those of another region. A single pair of
+        unit and time is no evidence, but many units at one time are, as in the log of a batch job.
         """
         query = f"""
             WITH shared AS (
-                SELECT time FROM spool WHERE {_KEY} IN (SELECT key FROM published)
-                UNION ALL SELECT time FROM added WHERE {is_changed}
+                SELECT unit_id, time FROM spool WHERE {_KEY} IN (SELECT key FROM published)
+                UNION ALL SELECT unit_id, time FROM added WHERE {is_changed}
             )
-            SELECT since < until AND 5 * rows > least(
+            SELECT pairs > 1 AND 5 * rows > least(
                 (SELECT count(*) FROM spool WHERE time BETWEEN since AND until),
                 (SELECT count(DISTINCT key) FROM published WHERE time BETWEEN since AND until))
-            FROM (SELECT min(time) AS since, max(time) AS until, count(*) AS rows FROM shared)"""
+            FROM (
+                SELECT min(time) AS since, max(time) AS until, count(*) AS rows,
+                    count(DISTINCT (unit_id, time)) AS pairs
+                FROM shared
+            )"""
         [(is_again,)] = self._connection.sql(query).fetchall()
         return bool(is_again)
 

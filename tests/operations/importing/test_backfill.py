@@ -134,3 +134,13 @@ def test_a_corrected_export_is_rejected_even_if_most_of_its_rows_are_new(user):
     ):
         with pytest.raises(SettingsError, match="was published with other values"):
             publish(user, rows)
+
+
+@pytest.mark.nightly
+def test_a_corrected_batch_is_rejected_even_if_all_its_rows_have_one_time(user):
+    batch = [row | {"time": at(0.25)} for row in ROWS[:10]]
+    publish(user, batch)
+
+    with pytest.raises(SettingsError, match="was published with other values"):
+        publish(user, [batch[0] | {"cost": 100}, *batch[1:], *later(FURTHER)])
+    assert publish(user, [*batch, *later(FURTHER)]).events == 100
