@@ -144,6 +144,18 @@ for (const [behaviour, handler] of Object.entries(PROXY_HANDLERS)) {
   });
 }
 
+class ChunkStream {
+  iterator: () => AsyncIterator<unknown>;
+
+  constructor(iterator: () => AsyncIterator<unknown>) {
+    this.iterator = iterator;
+  }
+
+  [Symbol.asyncIterator]() {
+    return this.iterator();
+  }
+}
+
 const WRAPPERS: Record<string, (chunks: AsyncIterator<unknown>) => Chunks> = {
   "keeps its source in a field named iterator": (iterator) => {
     const wrapper = { iterator, [Symbol.asyncIterator]: () => wrapper.iterator };
@@ -153,6 +165,8 @@ const WRAPPERS: Record<string, (chunks: AsyncIterator<unknown>) => Chunks> = {
     const wrapper = { source, [Symbol.asyncIterator]: () => wrapper.source };
     return wrapper;
   },
+  "has an iterator method": (source) => new ChunkStream(() => source),
+  "has an iterator method and is sealed": (source) => Object.seal(new ChunkStream(() => source)),
 };
 for (const [behaviour, wrap] of Object.entries(WRAPPERS)) {
   test(`a stream is read and measured through a wrapper that ${behaviour}`, async () => {
