@@ -109,6 +109,10 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
         total = metric.parts[0]  # of a ratio, the numerator
         totals = ControlAndCandidate(*(sample.parts[0] if sample.parts else sample for sample in pair))
         of_amounts = compare(with_equal_event_rates(totals), total, criteria)
+        if pair.control.parts:  # the ratio's margin may allow larger amounts than the numerator's margin does
+            denominator = abs(_summary(pair.control.parts[1]).value)
+            allowed = max(of_amounts.absolute_margin, margin.in_unit_of(control.value) * denominator)
+            of_amounts = replace(of_amounts, margin=Margin(allowed, is_relative=False))
         if total is metric and of_amounts.finding in {"as_good", "better"} and of_amounts.margin == margin:
             finding, loss = of_amounts.finding, of_amounts.loss or 0.0
         elif metric.role == "guardrail" and not looks_worse(of_amounts, total):

@@ -278,6 +278,26 @@ def test_fewer_refunds_per_revenue_hold_no_winner_unless_they_are_larger(tmp_pat
     assert result.proposal == proposal, said(result)
 
 
+@pytest.mark.nightly(except_for=["30%-expand"])
+@pytest.mark.parametrize(("margin", "proposal"), [("30%", "expand"), (0.04, "expand"), ("10%", "continue")])
+def test_fewer_refunds_per_revenue_may_be_larger_by_the_margin_of_the_ratio(tmp_path, margin, proposal):
+    rate = {"kind": "ratio", "numerator": "refunds", "denominator": "revenue", "goal": "decrease", "margin": margin}
+    metrics = {
+        "solved": SOLVED,
+        "revenue": metric("amount", "mean", "sum", "increase", event="bought"),
+        "refunds": metric("amount", "mean", "sum", "decrease", event="refund"),
+        "rate": rate,
+    }
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["rate"])
+    for number, day, unit, variation in serve_winner(play):
+        play.send("outcomes", day + MINUTE, unit, variation, event="bought", amount=play.rng.uniform(20, 60))
+        if number % 10 < (1 if variation == "candidate" else 3):
+            amount = play.rng.uniform(15, 25) * (1.2 if variation == "candidate" else 1)
+            play.send("outcomes", day + MINUTE, unit, variation, event="refund", amount=amount)
+    result = play.read()
+    assert result.proposal == proposal, said(result)
+
+
 def test_the_median_of_a_rare_sum_has_no_zeros(tmp_path):
     play = with_guardrail(tmp_path, metric("amount", "quantile", "sum", "decrease", event="refund", quantile=0.5))
     for number, day, unit, variation in serve_winner(play, count=1_000):
