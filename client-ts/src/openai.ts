@@ -214,21 +214,17 @@ function followStream(stream: Json, request: Request, role: Role, beganAt?: numb
 
   // In some SDKs, `tee` calls only the private `iterator`. Either method may call the other, so follow the outer one.
   let outerMethod: string | symbol | undefined;
-  let isChanged = false;
-  // `iterator` comes first: if it is read-only, the assignment throws while the stream is still unchanged.
-  for (const method of ["iterator", Symbol.asyncIterator]) {
-    if (typeof stream[method] !== "function") continue; // a wrapper may keep its source under that name
+  const replace = (method: string | symbol): boolean => {
+    if (typeof stream[method] !== "function") return false; // a wrapper may keep its source under that name
     const original = methodBehindProxy(stream, method);
-    const replacement = function (this: unknown) {
+    return Reflect.set(stream, method, function (this: unknown) {
       const iterate = original.bind(this ?? stream);
       outerMethod ??= method;
       return method === outerMethod ? follow(iterate) : iterate();
-    };
-    // A changed stream needs `reader`, so a read-only second method must not throw.
-    if (isChanged) Reflect.set(stream, method, replacement);
-    else stream[method] = replacement;
-    isChanged = true;
-  }
+    });
+  };
+  const replaced = ["iterator", Symbol.asyncIterator].filter(replace);
+  if (!replaced.length) throw new TypeError("the stream is read-only");
   const reader = new ChunkReader(request, role, beganAt); // last, so that a frozen stream does not hold the request
 }
 

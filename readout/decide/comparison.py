@@ -105,14 +105,8 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
     finding = analysis.finding if has_enough else "open"
     loss = analysis.possible_loss
     if finding == "open" and [missing.kind for missing in missing_data] == ["rare_events"]:
-        # The worst case ignores how many units have the event, so chance in that number need not widen it.
         total = metric.parts[0]  # of a ratio, the numerator
-        totals = ControlAndCandidate(*(sample.parts[0] if sample.parts else sample for sample in pair))
-        of_amounts = compare(with_equal_event_rates(totals), total, criteria)
-        if pair.control.parts:  # the ratio's margin may allow larger amounts than the numerator's margin does
-            denominator = abs(_summary(pair.control.parts[1]).value)
-            allowed = max(of_amounts.absolute_margin, margin.in_unit_of(control.value) * denominator)
-            of_amounts = replace(of_amounts, margin=Margin(allowed, is_relative=False))
+        of_amounts = _compare_amounts(pair, total, margin, criteria)
         if total is metric and of_amounts.finding in {"as_good", "better"} and of_amounts.margin == margin:
             finding, loss = of_amounts.finding, of_amounts.loss or 0.0
         elif metric.role == "guardrail" and not looks_worse(of_amounts, total):
@@ -312,6 +306,22 @@ def _improvement(
     absolute = effect.absolute
     scaled = ConfidenceInterval(absolute.estimate / scale, absolute.low / scale, absolute.high / scale)
     return scaled.towards(metric.goal)
+
+
+def _compare_amounts(pair: SamplePair, total: Metric, margin: Margin, criteria: ComparisonCriteria) -> MetricComparison:
+    """Compare a rare sum, or a ratio's rare numerator, as if equally many units of both variations had the event.
+
+    The worst case ignores how many units have the event, so chance in that number need not widen it. A numerator gets
+    the ratio's `margin` if that allows larger amounts than its own margin does.
+    """
+    if not pair.control.parts:
+        return compare(with_equal_event_rates(pair), total, criteria)
+
+    numerators = ControlAndCandidate(*(sample.parts[0] for sample in pair))
+    of_amounts = compare(with_equal_event_rates(numerators), total, criteria)
+    denominator = abs(_summary(pair.control.parts[1]).value)
+    allowed = max(of_amounts.absolute_margin, margin.in_unit_of(_summary(pair.control).value) * denominator)
+    return replace(of_amounts, margin=Margin(allowed, is_relative=False))
 
 
 def _summary(sample: MetricSample) -> SummaryStats:
