@@ -22,6 +22,7 @@ from contracts.flag_files.exclusions import AttributeValue, Exclusion, read_excl
 from contracts.flag_files.fields import (
     DEFAULT_CALL_EVENT,
     Assignment,
+    BillMeaning,
     Experiment,
     Flag,
     FlagFile,
@@ -227,6 +228,12 @@ class Metric:
     """For a quantile whose values each combine a unit's events: what the values are, such as "users' means"."""
     presumes_zero: bool = dataclasses.field(default=False, repr=False, compare=False)
     """Whether `missing` is 0 only because this is a sum. Readouts then allow for lost events, which look like zeros."""
+    states_missing: bool = dataclasses.field(default=False, repr=False, compare=False)
+    """Whether the flag file has `missing`, if only as null."""
+    reads_counts: bool = dataclasses.field(default=False, repr=False, compare=False)
+    """Whether the flag file says that the numbers in a proportion are counts."""
+    bills: BillMeaning | None = dataclasses.field(default=None, repr=False, compare=False)
+    """The flag's `bills`, if the metric reads the call outcome."""
 
     def read(self, values: Mapping[str, float]) -> float | None:
         """Return the metric's field among an event's values, or else its default; 1 if the metric has no field."""
@@ -728,6 +735,9 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
         reads=reads,
         missing=missing,
         presumes_zero=presumes_zero,
+        states_missing="missing" in definition.model_fields_set,
+        reads_counts=definition.values == "counts",
+        bills=flag.bills if reads_calls else None,
         default=None if definition.default is None else float(definition.default),
         margin=definition.margin,
         unit=definition.unit,

@@ -22,7 +22,7 @@ from signals.responses import RollbackRecord
 from signals.signal import HarmKind
 from sinks.imports import ImportFindings
 from sinks.pipeline_health import PipelineProblem
-from unit_metrics.entries.recount import IdField
+from unit_metrics.entries.doubted_ids import IdField
 from unit_metrics.history.history import Phase
 
 RECENT_SEGMENTS: Final = "last 3 days"
@@ -224,8 +224,8 @@ class MetricStats:
     """A metric of a candidate and of control."""
 
     overall: SamplePair
-    declared: SamplePair | None = None
-    """The samples without the periods that have an undeclared split; None if there are no such periods."""
+    second_readings: Mapping[str, Sequence[SamplePair]] = field(default_factory=dict)
+    """Like `overall`, under other readings of the data. The keys are causes in `readout.decide.second_readings`."""
     final: SamplePair | None = None
     """The samples of the units that entered by the planned end, once the final analysis is due."""
     contrast: float = 1.0
@@ -251,22 +251,12 @@ class MetricStats:
     alongside: Mapping[str, SamplePair] = field(default_factory=dict)
     """For each other candidate: the samples of the units that entered while both candidates were being tested."""
     usage: UnitUsage = UnitUsage()
-    per_unit: SamplePair | None = None
-    """The mean per unit, if attrition may bias a metric of single events."""
     provisional: SamplePair | None = None
     """The samples of all units, whether or not their windows have ended."""
-    recount: SamplePair | None = None
-    """Like `overall`, but with the candidate's `doubted_ids` overruled; None if there are none."""
-    other_copies: Sequence[SamplePair] = ()
-    """If copies of events differ: like `overall`, with the events as they were first and last published."""
     field_use: Mapping[str, ControlAndCandidate[FieldUse]] = field(default_factory=dict)
     """By the name of the metric, or of each part of a ratio; only for metrics that need the zeros of a field."""
-    reads_scale: bool = False
-    """Whether a yes-or-no metric gets grades, such as one to five stars."""
     early: Mapping[str, EarlyEvents] = field(default_factory=dict)
     """By the name of the metric or its part."""
-    without_outages: SamplePair | None = None
-    """Like `overall`, without the times of the candidate's `outages`; None if there are none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,7 +307,8 @@ class RequestStats:
     rates: Mapping[str, MetricSample] = field(default_factory=dict)
     """The candidate's `fallback`, `failure` and `unanswered` shares of requests, and `reported_fallback`.
 
-    `control_fallback`, `control_latest_fallback` and `control_drift` are control's.
+    `control_fallback`, `control_latest_fallback` and `control_drift` are control's. `handover` and `control_handover`
+    add to the fallbacks the requests that end with another variation's model; they are absent if there are none.
     """
     own_route_share: float = 1.0
     control_route_share: float = 0.0
@@ -392,8 +383,8 @@ class CandidateStats:
     """The first element has all severe findings; empty if there are none."""
     outages: Sequence[tuple[datetime, datetime]] = ()
     """In an A/B test: when one of the two variations failed far more calls than usual."""
-    has_only_control_failed: bool = False
-    """Whether there are such outages, and all of them are control's."""
+    low_values: Sequence[SevereFindings] = ()
+    """The severe events that are too low for a finding, of the checks that also have milder events."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -444,6 +435,17 @@ class StrayRecords:
 
 
 @dataclass(frozen=True, slots=True)
+class UnitlessRecords:
+    """Rejected records without a flag and a unit, since a candidate has run. They may be about guests."""
+
+    event: str
+    """The name of the outcomes; empty for guardrail events."""
+    count: int
+    example: str
+    """The position of one of the records."""
+
+
+@dataclass(frozen=True, slots=True)
 class RecordLosses:
     """The records of the compared phase that are missing."""
 
@@ -457,6 +459,7 @@ class RecordLosses:
     """Refused records that name no variation."""
     unexposed: Mapping[str, int] = field(default_factory=dict)
     """By variation: the units that have outcomes before any exposure. They are outside the test."""
+    unitless: Sequence[UnitlessRecords] = ()
     unrelayed: int = 0
     """Records that the relay lost, or whose metric value it could not read."""
     unrelayed_exposures: int = 0

@@ -73,6 +73,7 @@ ReasonCode = Literal[
     "dominant",
     "ids",
     "import",
+    "ambiguous",
     # Safety
     "rollback_rule",
     "findings",
@@ -297,6 +298,8 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     """Whether these are the figures of the final analysis at the planned end of the test."""
     cause: str = "interval"
     """The cause of the verdict: `interval`, or an overruling cause such as `shortfall`, `too_few` or `dominant`."""
+    second_reading: str | None = None
+    """The reading of the data under which a better verdict does not hold, such as `without the outages`."""
     units_needed: int | None = None
     """For an open metric of an imported test: the units of both variations that it would have needed."""
     max_window: float | None = None

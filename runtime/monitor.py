@@ -12,7 +12,7 @@ from prometheus_client.registry import Collector
 
 from runtime.settings import Settings
 from runtime.web_server import WebServer
-from unit_metrics.tasks.event_loop import EventLoopThread
+from sinks.event_loop import EventLoopThread
 
 
 class PrometheusMetric(NamedTuple):

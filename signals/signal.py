@@ -28,6 +28,9 @@ Severity = Literal["warning", "severe"]
 TARGET_IS_HEALTHIER: Final = "target_is_healthier"
 """A key of a threshold signal's numbers, with the value 1 or 0. Absent if the rollback target had no traffic."""
 
+CHECK_PREFIX: Final = "guardrail="
+"""How the `segment` of a warning about a check's low values begins."""
+
 ID_LENGTH: Final = 16  # hexadecimal digits
 
 Time = Annotated[
@@ -126,6 +129,16 @@ class Signal(_Part):
     def is_about_excluded_users(self) -> bool:
         """Whether this is a warning about failures in a segment that the flag file excludes."""
         return self.kind == "failures" and self.segment is not None
+
+    @property
+    def doubted_check(self) -> str | None:
+        """The guardrail, if this warning only asks whether its low values are findings."""
+        return self.segment.removeprefix(CHECK_PREFIX) if self.kind == "severe_issue" and self.segment else None
+
+    @property
+    def is_severe_issue(self) -> bool:
+        """Whether this reports a finding, which a person must acknowledge."""
+        return self.kind == "severe_issue" and not self.doubted_check
 
     def is_open(self, now: Instant) -> bool:
         """Return whether the harm continues at a time."""

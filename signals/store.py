@@ -94,7 +94,7 @@ class SignalStore:
 
         An acknowledgement does not cover reports that came after it. Raises DamagedFile.
         """
-        issues = [signal for signal in self.all(flag_key) if signal.kind == "severe_issue" or signal.unusual]
+        issues = [signal for signal in self.all(flag_key) if signal.is_severe_issue or signal.unusual]
         names = set(self._list(flag_key)) if issues else set()
         reviews = {}
         for signal in issues:
@@ -138,7 +138,7 @@ class SignalStore:
             signal = self.with_incident_id(signal)
             if self._storage.create_once(name + _SUFFIX, signal.to_bytes()):
                 self._files[name] = signal
-                if signal.kind == "severe_issue" and signal.ended is not None:
+                if signal.is_severe_issue and signal.ended is not None:
                     self._storage.create_once(name + _HELD, b"")
                 return True
             self._read([name + _SUFFIX])  # another worker created this file first
@@ -149,7 +149,7 @@ class SignalStore:
             return False
         signal = self.with_incident_id(signal)
         name = self._name(signal) + _ENDED
-        if signal.kind == "severe_issue" and name not in self._files:
+        if signal.is_severe_issue and name not in self._files:
             self._storage.create_once(self._name(signal) + _HELD, b"")
         is_new = self._storage.create_once(name, signal.to_bytes())
         if is_new:

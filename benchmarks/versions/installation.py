@@ -5,6 +5,7 @@ import hashlib
 import subprocess
 import sys
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -17,20 +18,26 @@ class Installation:
 
     sources: Path
     programs: Path
+    is_commit: bool = False
 
     def run(self, program: Path, stdin: bytes) -> bytes:
         """Return what a Python program prints in this version. Its imports come from this version's sources.
 
-        A commit never changes, so the output is saved. A second comparison then computes only the checkout's half.
+        A commit never changes, so its output is saved. A second comparison then computes only the checkout's half.
         """
         text = program.read_text(encoding="utf-8")
+        execute = partial(
+            subprocess.check_output, [self.programs / "python", "-c", text], input=stdin, cwd=self.sources
+        )
+        if not self.is_commit:
+            return execute()
+
         saved = self.sources / "build" / "outputs" / hashlib.sha256(text.encode() + stdin).hexdigest()
         if not saved.exists():
-            output = subprocess.check_output([self.programs / "python", "-c", text], input=stdin, cwd=self.sources)
             saved.parent.mkdir(parents=True, exist_ok=True)
-            partial = saved.with_suffix(".partial")
-            partial.write_bytes(output)
-            partial.replace(saved)
+            unfinished = saved.with_suffix(".partial")
+            unfinished.write_bytes(execute())
+            unfinished.replace(saved)
         return saved.read_bytes()
 
 
@@ -50,4 +57,4 @@ def install(commit: str, folder: Path) -> Installation:
         sources.mkdir(parents=True)
         subprocess.run(["tar", "-x"], input=archive, cwd=sources, check=True)
     subprocess.run(["make", "--silent", "venv"], cwd=sources, stdout=sys.stderr, check=True)
-    return Installation(sources, sources / ".venv" / "bin")
+    return Installation(sources, sources / ".venv" / "bin", is_commit=True)

@@ -119,7 +119,7 @@ def _why_no_acknowledgement(status: IncidentStatus, signal: Signal | None) -> st
     if signal is None:
         reason = "it already has one" if status.own_reviews else "it ends an hour after the harm stops"
         return f"Incident {status.incident.id} needs no acknowledgement: {reason}."
-    reason = "it ended before the upgrade to 0.2.0" if signal.kind == "severe_issue" else "it ends when the harm stops"
+    reason = "it ended before the upgrade to 0.2.0" if signal.is_severe_issue else "it ends when the harm stops"
     return f"Signal {signal.id} needs no acknowledgement: {reason}."
 
 

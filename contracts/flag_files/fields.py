@@ -81,6 +81,7 @@ PlainValue = Annotated[str | bool | float, BeforeValidator(validate_scalar)]
 State = Literal["offline", "internal", "canary", "ab", "decision", "cleanup"]
 MetricKind = Literal["proportion", "mean", "quantile"]
 Goal = Literal["increase", "decrease"]
+BillMeaning = Literal["copies", "further_calls"]
 
 
 class _Block(BaseModel):
@@ -160,6 +161,16 @@ class Flag(_Block):
     call_event: Name | None = Field(
         None,
         description="The outcome with each call's `latencyMs`, `estimatedCost` and faults, if not `ai_model_call`.",
+    )
+    bills: BillMeaning | None = Field(
+        None,
+        description="Whether a gateway's call outcomes are `copies` of the calls that the service reports itself, or "
+        "`further_calls`. By default, they are copies if their output tokens are equal.",
+    )
+    findings: dict[Name, Literal["value", "severity"]] = Field(
+        default_factory=dict,
+        description="What makes a guardrail's event a finding, such as `{faithfulness: severity}`. With `severity`, "
+        "any value does. With `value`, the default, it must be `true` or at least 0.5.",
     )
 
 
@@ -245,6 +256,9 @@ class MetricDefinition(_Block):
         None,
         description="Value of `field` in an outcome that lacks it, such as `0` if the service leaves out `false` and "
         "`0`, as Go and Protobuf do. Without a default, such outcomes do not count.",
+    )
+    values: Literal["counts"] | None = Field(
+        None, description="`counts` says that the numbers in a `proportion` are no ratings, so 1 is as much a yes as 5."
     )
     after: WindowLength | None = Field(
         None,

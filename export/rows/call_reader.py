@@ -129,9 +129,8 @@ class CallReader:
 
         # The rules have chosen each value's source, so all outcomes get one preference.
         counts = calls.reports & traits.map_to_integers(self._sources)
-        columns = read_outcome_columns(
-            calls.events, dict.fromkeys(calls.events.names.values, OutcomePreference.CALL_EVENT)
-        )
+        preferences = dict.fromkeys(calls.events.names.values, OutcomePreference.CALL_EVENT)
+        columns = read_outcome_columns(calls.events, preferences, traits.map_to_integers(self._bill_rule))
         columns["faults"] *= counts & Reports.FAULTS > 0
         columns |= {
             name: np.where(counts & report > 0, calls.events.numbers(field), np.nan)
@@ -165,6 +164,9 @@ class CallReader:
     def _is_attempt(self, *fields: object) -> bool:
         trait = Trait._make(fields)
         return trait.contract_version in self.rules and not self.rules[trait.contract_version].is_evaluation(trait)
+
+    def _bill_rule(self, version: str, *_: object) -> int:
+        return self.rules.get(version, self.rules[NO_FLAG]).bill_rule
 
     def _sources(self, *fields: object) -> int:
         trait = Trait._make(fields)

@@ -27,6 +27,7 @@ from contracts.metrics.request_fields import ABANDONED_FIELD, CALL_FIELDS, COST_
 from contracts.wire.markers import DELETED_MARKER
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set, min_by_group
+from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.call_outcomes import OutcomePreference, hash_call_ids, outcome_preferences
 from unit_metrics.kernel.calls import (
     CACHE,
@@ -176,6 +177,7 @@ class RequestRules:
     """For the name of each outcome, the `Reports` that count."""
     planned_since: Mapping[str, Instant] = field(default_factory=dict)
     """When each variation's planned model first answered in the experiment."""
+    bill_rule: BillRule = BillRule.UNDECLARED
 
     def classify_model(self, variation: str, model: str | None, settings: str | None) -> CallMark:
         declared = [routes[0] for routes in self.planned.values() if routes[0].model_pattern]
@@ -252,9 +254,10 @@ def read_rules(
         used = [trait for version in versions for trait in traits_of_version.get(version.version, ())]
         evaluations = _find_evaluations([trait for trait in used if not trait.reports])
         sources = _find_sources(versions[-1], [trait for trait in used if trait.reports])
+        bill_rule = BillRule.of(versions[-1].flag.bills)
         for position, version in enumerate(versions):
             planned = _planned_routes(version, versions[:position], versions[position + 1 :])
-            rules[version.version] = RequestRules(experiment_key, planned, evaluations, sources)
+            rules[version.version] = RequestRules(experiment_key, planned, evaluations, sources, bill_rule=bill_rule)
         planned_since = _find_planned_since(
             rules, chain.from_iterable(answers_of_version[each.version] for each in versions)
         )

@@ -6,6 +6,7 @@ import numpy as np
 import pyarrow as pa
 
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
+from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.call_outcomes import TimedOutcomes
 from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, Attempts
 from unit_metrics.kernel.event_rows import EventRows
@@ -32,7 +33,8 @@ class FactSteps:
     def add_outcomes(self, outcomes: pa.Table, fact: Integers) -> None:
         names = DictionaryColumn.encode(outcomes["event"])
         is_call = self._call_event.take(fact).zip_with(names).where(str.__eq__)
-        self._outcomes.append(TimedOutcomes.of_outcomes(_rows_of(outcomes, fact), outcomes).at(is_call))
+        timed = TimedOutcomes.of_outcomes(_rows_of(outcomes, fact), outcomes, BillRule.FURTHER_CALLS)  # no bills
+        self._outcomes.append(timed.at(is_call))
         self._is_call.append(is_call)
 
     def find(self) -> Steps | None:

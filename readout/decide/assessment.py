@@ -18,6 +18,7 @@ from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.omissions import find_metrics_sent_for_no
 from readout.decide.remedies import suggest_remedy
 from readout.decide.rows import metric_row, segment_row
+from readout.decide.second_readings import SecondReadings
 from readout.decide.verdicts import MetricVerdict, VerdictContext, judge
 from readout.format import round_significant, to_second
 from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, StrayRecords, metrics_by_role
@@ -72,6 +73,10 @@ class CandidateAssessment:
     @property
     def primary(self) -> Metric | RatioMetric | None:
         return next((metric for metric in self.deciding_metrics if metric.role == "primary"), None)
+
+    @property
+    def second_readings(self) -> SecondReadings:
+        return SecondReadings(self.contract, self.observed, self.names)
 
     @property
     def is_concurrent(self) -> bool:
@@ -228,12 +233,7 @@ class CandidateAssessment:
     def row_of(self, metric: Metric | RatioMetric, pair: SamplePair) -> MetricRow:
         """Return a metric's row for other samples, such as those of the units that had no incident."""
         stats = replace(
-            self.stats.metrics[metric.name],
-            overall=pair,
-            declared=None,
-            final=None,
-            dominant_units=(),
-            recount=None,
+            self.stats.metrics[metric.name], overall=pair, final=None, dominant_units=(), second_readings={}
         )
         return self._row(metric, self._judge(metric, stats))
 
@@ -290,9 +290,7 @@ class CandidateAssessment:
             self.subgroup_context,
             has_unequal_refusals=self.has_unequal_refusals or self.count_relay_losses(metric) > 0,
             has_waited=entry_span > MAX_SOURCE_DELAY,
-            has_dropped_events=self.dropped_events > 0,
-            has_only_control_failed=self.stats.has_only_control_failed,
-            control_failed_share=self.observed.failed_share(self.names.control),
+            readings=self.second_readings.of_metric(metric, stats),
         )
         final_criteria = self._final_criteria(metric) if self.has_final_analysis else None
         return judge(metric, stats, self.criteria(metric), context, final_criteria)

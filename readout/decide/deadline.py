@@ -7,7 +7,6 @@ from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import MetricComparison
-from readout.decide.recounts import compare_recount
 from readout.result import GOOD_VERDICTS
 from readout.thresholds import MAX_SOURCE_DELAY
 
@@ -33,16 +32,24 @@ def time_of_test(assessment: CandidateAssessment) -> TestTime:
 
 
 def are_estimates_within_margins(assessment: CandidateAssessment) -> bool:
-    """Return whether each deciding metric has passed, or is inconclusive with an estimate within its margin."""
+    """Return whether each deciding metric has passed, or is inconclusive with an estimate within its margin.
+
+    That estimate must hold under all second readings.
+    """
     for metric in assessment.deciding_metrics:
         verdict = assessment.verdicts[metric.name]
         if verdict.name in GOOD_VERDICTS:
             continue
         if not verdict.is_inconclusive or not _is_within_margin(verdict.comparison, metric):
             return False
-        recount = compare_recount(assessment.stats.metrics[metric.name], metric, assessment.criteria(metric))
-        if recount and not _is_within_margin(recount, metric):
-            return False
+        for reading in assessment.second_readings.of_metric(metric, assessment.stats.metrics[metric.name]):
+            result = reading.judge(metric, assessment.criteria(metric))
+            if (
+                result.finding
+                and result.comparison.has_enough
+                and not _is_within_margin(result.comparison, result.metric)
+            ):
+                return False
     return True
 
 

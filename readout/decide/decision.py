@@ -18,6 +18,7 @@ from readout.decide.proofs.model_calls import prove_model_calls, with_one_failur
 from readout.decide.proofs.proof import Proof
 from readout.decide.proofs.safety import prove_safety
 from readout.decide.proofs.traffic_split import prove_traffic_split
+from readout.decide.questions import questions_beside
 from readout.format import change, future_day, join_names, plain, shortlist, unit_name
 from readout.observed import metrics_by_role
 from readout.result import (
@@ -177,14 +178,16 @@ class _Adviser:
         assessment = self.assessment
         broken = [objection for proof in self.proofs for objection in proof.objections if objection.stops_rollout]
         worse = [metric for metric in assessment.deciding_metrics if assessment.verdict(metric) == "worse"]
-        reasons = [*self._verdict_reasons(worse), *reasons_of(assessment, broken)]
+        contradicted = {name for objection in broken if objection.rule == "ids" for name in objection.metrics}
+        questions = questions_beside(assessment, (metric for metric in worse if metric.name not in contradicted))
+        reasons = [*self._verdict_reasons(worse), *questions, *reasons_of(assessment, broken)]
         if not reasons:
             return None
         if not assessment.stats.calls.is_running.candidate:
             reasons += self._explain(Cause.STOPPED)
 
         has_sound_data = not any(objection.rule in _DATA_INTEGRITY_RULES for objection in broken)
-        if has_sound_data and assessment.primary in worse:
+        if has_sound_data and any(metric.role == "primary" and metric.name not in contradicted for metric in worse):
             return CandidateAdvice("roll_back", reasons)
         return CandidateAdvice("exclude_segment" if _is_confined_to_segments(broken, worse) else "pause", reasons)
 
@@ -300,7 +303,9 @@ class _Adviser:
         if not self._has_gain or has_other_blocker:
             return []
 
-        open_metrics = [blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric]
+        open_metrics = [
+            blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric and not blocker.text
+        ]
         if not all(self.assessment.verdicts[name].is_inconclusive for name in open_metrics):
             return []
         choice = self.assessment.objection(Cause.OPEN_GUARDRAIL, open_metrics)
@@ -337,6 +342,13 @@ class _Adviser:
         ]
 
     @property
+    def _withheld_gains(self) -> list[Metric | RatioMetric]:
+        """The metrics that would be better, if not for a second reading."""
+        verdicts = self.assessment.verdicts
+        withheld = (metric for metric in metrics_by_role(self.assessment.contract) if verdicts[metric.name].withheld_by)
+        return [metric for metric in withheld if verdicts[metric.name].comparison.finding == "better"]
+
+    @property
     def _has_gain(self) -> bool:
         """Whether the primary metric is better, or is as good while another metric is better or that is the goal."""
         primary = self.assessment.primary
@@ -363,9 +375,11 @@ class _Adviser:
             for metric in assessment.deciding_metrics
             if metric is not primary and assessment.verdict(metric) not in GOOD_VERDICTS
         ]
+        lost_gains = []
         if not self._has_gain:
             undecided.insert(0, primary)
-        blockers += self._verdict_reasons(undecided)
+            lost_gains = [metric for metric in self._withheld_gains if metric not in undecided]
+        blockers += [*self._verdict_reasons(undecided), *questions_beside(assessment, [*undecided, *lost_gains])]
         return [*blockers, *self._unmet_minimums(primary)]
 
     def _unmet_minimums(self, primary: Metric | RatioMetric) -> Iterator[ReasonRow]:

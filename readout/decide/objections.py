@@ -145,25 +145,7 @@ class Cause(Enum):
     GAP = CauseWording("gap", "Records were lost during {share:share} of the time: see the SQL view gaps.")
     UNUSED_COLUMN = CauseWording("import", "{text}")
 
-    # Data quality: IDs
-    SHARED_EVENT_ID = CauseWording(
-        "ids",
-        "{finding}, so the readout lacks {events}. Counting these events gives another result: {changes}.",
-        "If they correct an outcome, publish the corrections again with its timestamp and a higher evidence.version. "
-        "Otherwise give each event its own eventId, such as a UUID, and {restart}.",
-    )
-    POSSIBLE_UPDATES = CauseWording(
-        "ids",
-        "{finding}. Counting them at their own time, as evidence.moved does, gives another result: {changes}.",
-        "Publish them again with a higher evidence.version. If they are updates, such as a ticket's new status, add "
-        '"evidence.moved": true. If they correct an outcome, give them its timestamp.',
-    )
-    SHARED_REQUEST_ID = CauseWording(
-        "ids",
-        "{finding}. Splitting them at their pauses gives another result: {changes}.",
-        "Give each request its own userRequestId, such as a UUID; if these are steps of one request, give them the "
-        "same traceId. Then {restart}.",
-    )
+    QUESTION = CauseWording("ambiguous", "{text}")
 
     # Data quality: values that all variations lack
     LOST_FIELD = CauseWording(
@@ -185,11 +167,6 @@ class Cause(Enum):
         "unfit",
         "The field {field:name} is {seen}{place}, and is absent from {absent}: does the service leave out {value}?",
         "If so, {fix}. That also corrects the results so far. If the field is optional, add {optional} instead.",
-    )
-    SCALE = CauseWording(
-        "unfit",
-        "The values for {metrics} should be yes or no, but many are above 1. Even the lowest grade counts as a yes.",
-        "For a rating, set kind: mean. For a count, use aggregate: happened with a where that leaves out 0.",
     )
     EARLY_EVENTS = CauseWording(
         "unfit",
@@ -278,17 +255,6 @@ class Cause(Enum):
         "these units may not be comparable.",
         "Count over all units instead, with missing: 0 and one metric each for good and bad feedback; or let a judge "
         "sample all variations at one rate.",
-    )
-    DOMINANT = CauseWording(
-        "dominant",
-        "The result on {metrics} rests on {dominant}, with {share:share} of {whole}. For the other units, the change "
-        "is {row:change}.",
-        "If it is a bot or a test, exclude its segment.",
-    )
-    RESTS_ON_OUTAGE = CauseWording(
-        "failures",
-        "The result on {metrics} does not hold without the time in which one variation had an outage: {times} UTC.",
-        "Mark that time as offline to see the figures without it.",
     )
 
     # Safety
@@ -432,10 +398,12 @@ class ReleaseObjection:
     """Whether the objection breaks its proof: waiting for more data cannot help, so the rollout stops."""
     wording: str | None = None
     """A sentence that replaces the sentence of the cause."""
+    code: ReasonCode | None = None
+    """A reason code that replaces the code of the cause."""
 
     @property
     def rule(self) -> ReasonCode:
-        return self.cause.value.rule
+        return self.code or self.cause.value.rule
 
     def __str__(self) -> str:
         """Return the sentence and its remedy."""

@@ -27,7 +27,6 @@ from readout.decide.outline import (
     tested_routes,
 )
 from readout.decide.proofs.data_quality import (
-    describe_dominants,
     describe_gaps,
     describe_omissions,
     describe_responses,
@@ -36,6 +35,7 @@ from readout.decide.proofs.data_quality import (
 from readout.decide.proofs.hidden_harm import harm_row
 from readout.decide.proofs.model_calls import with_crossed_rates
 from readout.decide.proofs.proof import Proof
+from readout.decide.questions import describe_questions
 from readout.decide.release.proposal import with_release
 from readout.decide.winners import choose_winner
 from readout.format import describe_basis, to_second
@@ -187,7 +187,8 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         advice[name] = advise(assessment, proofs[name])
         proofs[name] = with_crossed_rates(assessment, proofs[name])
         notes += _describe_unweighted_units(assessment)
-        notes += [*describe_gaps(assessment), *describe_responses(assessment), *describe_dominants(assessment)]
+        notes += [*describe_gaps(assessment), *describe_responses(assessment)]
+        notes += describe_questions(assessment, advice[name].reasons)
         notes += [*describe_omissions(assessment), *describe_strays(assessment)]
     advice = choose_winner(assessments, advice)
 

@@ -61,6 +61,7 @@ def metric_row(
         uncovered_units=coverage.uncovered_units,
         is_final=verdict.is_final,
         cause=verdict.cause,
+        second_reading=reading.question.condition if (reading := verdict.withheld_by) else None,
         missing_data_bias=finite_or_none(bias),
         quantile_of=metric.quantile_of,
     )

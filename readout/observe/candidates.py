@@ -1,8 +1,9 @@
 """Reduces a candidate's cohorts to `CandidateStats`: each metric overall, over time, by segment and recently."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
+from itertools import starmap
 from typing import Final
 
 import numpy as np
@@ -11,29 +12,31 @@ from contracts.durations import DAY, Instant
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_datetime, to_microseconds
+from readout.observe.data_quality.doubted_ids import read_doubted_ids
 from readout.observe.data_quality.identified_units import count_identified
-from readout.observe.data_quality.recount import needs_recount, read_doubted_ids
 from readout.observe.data_quality.sources import coverage_of
 from readout.observe.live.values import provisional_values
 from readout.observe.metrics.arrivals import new_customers_per_unit
 from readout.observe.metrics.days import days_with_values
 from readout.observe.metrics.early_events import sample_early_events
-from readout.observe.metrics.field_use import read_field_use, reads_scale
-from readout.observe.metrics.findings import sample_findings
+from readout.observe.metrics.field_use import read_field_use
+from readout.observe.metrics.findings import sample_findings, sample_low_values
 from readout.observe.metrics.influential_units import InfluenceFinder
 from readout.observe.metrics.samples import MetricSampler
 from readout.observe.metrics.segments import Segment, find_segments
-from readout.observe.metrics.usage import sample_after_attrition, sample_return_days, usage_of
+from readout.observe.metrics.usage import sample_return_days, usage_of
+from readout.observe.second_readings import SecondSampler
 from readout.observe.traffic.calls import read_calls, with_recounted_rates
 from readout.observe.traffic.dilution import measure_dilution, measure_paused_share
 from readout.observe.traffic.moves import count_moved, current_split
-from readout.observe.traffic.outages import find_outages
+from readout.observe.traffic.outages import outage_scope
 from readout.observe.traffic.splits import count_entry_seconds, find_imbalance, period_rows
 from readout.observed import (
     INCIDENTS,
     RECENT_SEGMENTS,
     CandidateStats,
     CumulativeSamples,
+    DoubtedIds,
     MetricStats,
     SamplePair,
     SegmentSamples,
@@ -41,14 +44,13 @@ from readout.observed import (
     metrics_by_role,
 )
 from readout.result import PeriodRow
-from sinks.committing.manifest import merge_ranges
 from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort
 from unit_metrics.cohorts.measurement import CohortMeasurement, is_conversion_rate, measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, ExperimentPopulation
 from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.entries.recount import COPY_SCOPES
+from unit_metrics.entries.entry_query import BILL_RECOUNT, ID_RECOUNTS
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.progress import report_each
 
@@ -87,51 +89,48 @@ class CandidateReader:
             current_split=current_split(cohort) if population.phase == "canary" else None,
             return_days=sample_return_days(cohort) if population.phase == "ab" else None,
             findings=[*sample_findings(cohort)],
+            low_values=[*sample_low_values(cohort)],
+            doubted_ids=self._doubted_ids,
+            outages=[(to_datetime(span.since), to_datetime(span.until)) for span in self._outages],
             moved=count_moved(cohort) if population.phase == "ab" else ControlAndCandidate(0, 0),
         )
-        return self._with_outages(self._with_recount(stats))
-
-    def _with_outages(self, stats: CandidateStats) -> CandidateStats:
-        """Add the outages of either variation in an A/B test, and the metrics without those times."""
-        if self.population.phase != "ab":
+        if not self._doubted_ids:
             return stats
-        by_variation = find_outages(self.population, self.candidate)
-        outages = [*map(TimeSpan._make, merge_ranges([*by_variation.control, *by_variation.candidate]))]
-        if not outages:
-            return stats
+        return replace(stats, calls=with_recounted_rates(stats.calls, self._cohort(ID_RECOUNTS[0])))
 
-        reader = CandidateReader(self.population.without(outages), self.candidate, self.final_at)
-        metric_stats = dict(stats.metrics)
-        for metric in self.population.history.contract.all_metrics:
-            sampler, _ = reader._prepare_sampler(metric)
-            metric_stats[metric.name] = replace(stats.metrics[metric.name], without_outages=sampler.pair())
-        times = [(to_datetime(span.since), to_datetime(span.until)) for span in outages]
-        return replace(stats, metrics=metric_stats, outages=times, has_only_control_failed=not by_variation.candidate)
+    @cached_property
+    def _doubted_ids(self) -> list[DoubtedIds]:
+        """The doubted IDs of the compared units."""
+        kinds_of_unit = dict.fromkeys([None, *(metric.unit for metric in self.population.history.contract.all_metrics)])
+        recounts = [(scope, unit) for scope in ID_RECOUNTS for unit in kinds_of_unit if self._changes(scope, unit)]
+        return read_doubted_ids(self.population.reader, starmap(self._cohort, recounts))
 
-    def _with_recount(self, stats: CandidateStats) -> CandidateStats:
-        """Add the doubted IDs of the compared units, and the results with these IDs overruled."""
-        metrics = self.population.history.contract.all_metrics
-        kinds_of_unit = dict.fromkeys([None, *(metric.unit for metric in metrics)])
-        if not any(needs_recount(self._cohort(unit=unit)) for unit in kinds_of_unit):
-            return stats
+    @cached_property
+    def _second_sampler(self) -> SecondSampler:
+        all_events, *copies = ID_RECOUNTS
+        drops_events = any(doubted.drops_events for doubted in self._doubted_ids)
+        scopes = {
+            "doubted_ids": [all_events] * bool(self._doubted_ids) + copies * drops_events,
+            "bills": [BILL_RECOUNT] * self._changes(BILL_RECOUNT),
+            "outage": [outage_scope(self.candidate)] * bool(self._outages),
+        }
+        recounts = {
+            cause: [replace(self, scope=scope, _measurements={})._sample for scope in own_scopes]  # noqa: SLF001 - own class
+            for cause, own_scopes in scopes.items()
+        }
+        return SecondSampler(recounts, _find_undeclared(self._periods))
 
-        recount = CandidateReader(self.population.recount, self.candidate, self.final_at)
-        scopes = [PHASE_SCOPE, *COPY_SCOPES]
-        doubted_ids = read_doubted_ids(recount._cohort(scope, unit) for scope in scopes for unit in kinds_of_unit)
-        if not doubted_ids:
-            return stats
+    @property
+    def _outages(self) -> Sequence[TimeSpan]:
+        return self.population.outages.get(outage_scope(self.candidate), ())
 
-        readers = [recount]
-        if any(doubted.drops_events for doubted in doubted_ids):
-            readers += [replace(recount, scope=scope, _measurements={}) for scope in COPY_SCOPES]
+    def _changes(self, recount: str, unit: str | None = None) -> bool:
+        """Return whether a recount changes any unit."""
+        return recount in self._cohort(unit=unit).units.control.entries.changed_scopes
 
-        metric_stats = dict(stats.metrics)
-        for metric in metrics:
-            prepared = [CandidateReader._prepare_sampler(reader, metric) for reader in readers]
-            all_events, *copies = (sampler.pair() for sampler, _ in prepared)
-            metric_stats[metric.name] = replace(stats.metrics[metric.name], recount=all_events, other_copies=copies)
-        calls = with_recounted_rates(stats.calls, recount._cohort())
-        return replace(stats, metrics=metric_stats, calls=calls, doubted_ids=doubted_ids)
+    def _sample(self, metric: Metric | RatioMetric) -> SamplePair:
+        sampler, _ = self._prepare_sampler(metric)
+        return sampler.pair()
 
     def _prepare_sampler(self, metric: Metric | RatioMetric) -> tuple[MetricSampler, float]:
         """Return the sampler of a metric in the compared phase, and the contrast between the routes that ran."""
@@ -151,15 +150,13 @@ class CandidateReader:
         stats = MetricStats(
             overall=overall,
             provisional=provisional.pair() if measured.pending_units else overall,
-            declared=sampler.without(self._undeclared_spans).pair() if self._undeclared_spans else None,
+            second_readings=self._second_sampler.sample(sampler, metric),
             contrast=contrast,
             coverage=coverage_of(self.population, cohort, metric, measured),
             trend=_read_trend(replace(sampler, undiluted=None), overall),
             dominant_units=self._influence_finder(metric.unit).of_metric(sampler, metric),
             field_use=read_field_use(cohort, metric, measured.values),
-            reads_scale=reads_scale(cohort, metric),
             usage=usage_of(cohort, metric),
-            per_unit=sample_after_attrition(sampler, metric),
             alongside={rival: sampler.without(spans).pair() for rival, spans in self._spans_without_rival.items()},
         )
 
@@ -278,10 +275,6 @@ class CandidateReader:
         cohort = self._cohort()
         allocations = self.population.history.allocations if self.population.phase == "ab" else ()
         return [*period_rows(cohort.periods, cohort.names, partial(cohort.summarise, count_entry_seconds), allocations)]
-
-    @cached_property
-    def _undeclared_spans(self) -> list[TimeSpan]:
-        return _find_undeclared(self._periods)
 
     @cached_property
     def _spans_without_rival(self) -> dict[str, list[TimeSpan]]:

@@ -25,6 +25,7 @@ from readout.observe.metrics.segments import choose_attributes, choose_segment_n
 from readout.observe.release import timeline
 from readout.observe.release.preregistration import find_chosen_later, find_planned_end
 from readout.observe.traffic.exclusions import describe_exclusions
+from readout.observe.traffic.outages import find_outages, outage_scope
 from readout.observed import (
     INCIDENTS,
     ObservedRelease,
@@ -50,9 +51,11 @@ def select_population(
     """Return the units of an experiment, with the attributes and segment names by which a readout divides them."""
     attributes, ids = choose_attributes(history)
     segments = choose_segment_names(reader, history, attributes)
-    return ExperimentPopulation(
-        reader, history, phase, control, attributes, ids, segments, with_ids, with_profiles=with_ids
+    population = ExperimentPopulation(
+        reader, history, phase, control, attributes, ids, segments, with_ids, with_profiles=with_ids, with_recounts=True
     )
+    outages = {outage_scope(name): find_outages(population, name) for name in population.candidates if phase == "ab"}
+    return replace(population, outages={scope: spans for scope, spans in outages.items() if spans})
 
 
 def add_comparison(

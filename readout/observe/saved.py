@@ -3,11 +3,12 @@
 `--from` reproduces the readout from this file, even after compactions and deletions.
 """
 
+import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -32,7 +33,7 @@ from readout.observed import (
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
 
-_FORMAT: Final = 3
+_FORMAT: Final = 4
 """Incremented whenever earlier versions could not read the file."""
 
 
@@ -84,8 +85,21 @@ def _decode(file: Path) -> ObservedRelease | SavedCheckpoints:
         case int(number) if number > _FORMAT:
             raise SettingsError(f"--from {file} was written by a later version, in format {number}; upgrade to read it")
         case _:
-            stored = msgspec.json.decode(text, type=_File[object]).observed
+            stored = json.loads(text, object_hook=_with_second_readings).get("observed")
             return msgspec.convert(from_stored_names(stored), ObservedRelease)
+
+
+def _with_second_readings(fields: dict[str, Any]) -> dict[str, Any]:
+    """Convert the JSON object of a `MetricStats` in format 3, which had a field for each second reading."""
+    if not isinstance(fields.get("overall"), list) or "declared" not in fields:
+        return fields
+    by_cause = {
+        "undeclared_split": [fields["declared"]],
+        "attrition": [fields.get("per_unit")],
+        "outage": [fields.get("without_outages")],
+        "doubted_ids": [fields.get("recount"), *fields.get("other_copies", ())],
+    }
+    return fields | {"second_readings": {cause: pairs for cause, pairs in by_cause.items() if pairs[0]}}
 
 
 @dataclass(frozen=True, slots=True)

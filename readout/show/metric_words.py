@@ -21,7 +21,7 @@ from readout.format import (
     plain,
     unit_name,
 )
-from readout.result import GOOD_VERDICTS, EffectRow, FullReadout, MetricRow, TraceRow, shown_difference
+from readout.result import EffectRow, FullReadout, MetricRow, TraceRow, shown_difference
 
 VERDICTS: Final = {
     "better": "better",
@@ -30,14 +30,6 @@ VERDICTS: Final = {
     "open": "inconclusive",
     "too_few": "too few units",
     "unfit": "not comparable",
-}
-
-_ROBUSTNESS_CHECKS: Final = {
-    "dominant": "without the dominant unit or customer",
-    "undeclared_split": "without the periods of an undeclared split",
-    "outage": "without the outages",
-    "attrition": "when each unit has the same weight",
-    "doubted_ids": "when events that share an ID are recounted",
 }
 
 _DAY_S: Final = 86_400
@@ -118,9 +110,6 @@ def _describe_confidence(rows: Sequence[MetricRow]) -> Iterator[str]:
 def _describe_strict_verdicts(rows: Sequence[MetricRow]) -> Iterator[str]:
     if names := dict.fromkeys(plain(row.name) for row in rows if row.verdict == "worse" and row.margin_is_default):
         yield f"The flag file has no margin for {join_names(names)}, so any significant regression counts as worse."
-    excused = (row for row in rows if row.cause == "outage" and row.verdict in GOOD_VERDICTS)
-    if names := dict.fromkeys(plain(row.name) for row in excused if not _has_unconfirmed_gain(row)):
-        yield f"The figures for {join_names(names)} leave out control's outage, whose failed requests flatter control."
 
 
 def _has_unconfirmed_gain(row: EffectRow) -> bool:
@@ -130,8 +119,8 @@ def _has_unconfirmed_gain(row: EffectRow) -> bool:
 
 def _condition_of_gain(row: MetricRow) -> str:
     """Name the stricter test that an unconfirmed gain has failed."""
-    if row.cause in _ROBUSTNESS_CHECKS:
-        return _ROBUSTNESS_CHECKS[row.cause]
+    if row.second_reading:
+        return row.second_reading
     level = f"at {_format_level(row.confidence)} confidence" if row.confidence else "yet"
     return f"{level}, in the worst case for its missing values" if row.missing_data_bias else level
 

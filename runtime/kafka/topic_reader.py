@@ -20,7 +20,7 @@ from runtime.kafka.failover import failover_consumer
 from runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
 from runtime.kafka.topics import await_brokers, live_brokers, offsets_of
 from runtime.settings import Settings
-from unit_metrics.tasks.event_loop import EventLoopThread
+from sinks.event_loop import EventLoopThread
 
 _TIMEOUT_S: Final = 60.0  # the longest wait for a record or for the end of a partition
 _WAIT_MS: Final = 200

@@ -177,7 +177,7 @@ def _store_table_rows(
     """Add the warehouse's rows of the exposed units; return the time up to which its tables are complete."""
     parts = []
     for events in store.read(detector.key):
-        exposures = events.at(events.is_exposure).by_unit()
+        exposures = events.by_unit(events.is_exposure)
         _, firsts = np.unique(exposures.unit ^ exposures.key, return_index=True)  # of each unit and trace
         parts.append(exposures.at(firsts))
 

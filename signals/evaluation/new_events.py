@@ -62,8 +62,6 @@ class EventFilter(NamedTuple):
     """Files that have only later events are skipped. Other files may still yield such events."""
     with_unit_events: bool = False
     """Whether to read the events without a flag even if there are no `windows`."""
-    with_backdated_findings: bool = True
-    """Whether to search all of a day's events without a flag for findings that are dated before `since`."""
 
     def may_match(self, segment: SegmentRef) -> bool:
         recent_flags = {flag for flag, latest in segment.flags.items() if latest >= self.since}
@@ -184,7 +182,8 @@ class NewEvents:
         )
         if not is_read or day_of(file) > wanted.until:
             return False
-        if wanted.with_backdated_findings and file.table == UNIT_EVENTS_SOURCE and day_of(file) + DAY >= wanted.since:
+        reads_findings = "confirmed" in wanted.columns
+        if reads_findings and file.table == UNIT_EVENTS_SOURCE and day_of(file) + DAY >= wanted.since:
             return True  # the day is that of publishing, and a finding may be dated much earlier
         last_window_end = day_of(file) + DAY + max(wanted.windows.values(), default=0)
         return (file.max_event_time or last_window_end) >= wanted.since

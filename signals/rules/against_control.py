@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import ClassVar, Final, Self
+from typing import ClassVar, Self
 
 import numpy as np
 import pyarrow as pa
@@ -20,9 +20,7 @@ from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_metric, required_columns
 from signals.unit_values.query import UnitSelection, overall_sql, units_sql
 from signals.unit_values.timeline import TimelineEntries, may_need_whole_window
-from sinks.formats.arrays import Booleans, Integers
-
-_RARE_SHARE: Final = 0.25
+from sinks.formats.arrays import Integers
 
 
 class ControlComparisonDetector[Rule: ComparisonRule | SegmentRule](Detector[Rule]):
@@ -87,7 +85,7 @@ class ControlComparisonDetector[Rule: ComparisonRule | SegmentRule](Detector[Rul
         if isinstance(self.metric, Metric) and is_unknown_without_field(self.metric):
             has_events = values.stop > values.start
             is_usual = has_events[is_candidate].sum() >= NEARLY_ALL_SHARE * is_candidate.sum()
-            if is_usual and not _are_rare(has_events[~is_candidate]):
+            if is_usual:
                 values.total[~has_events] = np.nan  # control's lost or late bills must not roll the candidate back
         return ComparisonSample(exposures.time[rows], exposures.unit[rows], is_candidate, values)
 
@@ -106,15 +104,3 @@ class ControlComparisonDetector[Rule: ComparisonRule | SegmentRule](Detector[Rul
         segment = (attribute, value) if value else None
         question = UnitSelection("entries", since, until - wait_of(signal), until, segment)
         return units_sql(self.contract, self.metric, question), "-value" if self.metric.goal == "increase" else "value"
-
-
-def _are_rare(has_events: Booleans) -> bool:
-    """Return whether some units have events, but so few that the others are not lost. The units are in order of entry.
-
-    It counts from the first unit with an event to the middle one, since the newest events may still be due.
-    """
-    rows = np.flatnonzero(has_events)
-    if not len(rows):
-        return False
-    first, middle = rows[0], rows[len(rows) // 2]
-    return bool(has_events[first : middle + 1].mean() < _RARE_SHARE)

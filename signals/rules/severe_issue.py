@@ -1,6 +1,7 @@
 """Detects severe issues, which guardrail events report: `{severity: severe, confirmed: true}`. Pure.
 
-A report that could be about several variations gives a warning for the whole flag, and rolls nothing back.
+A report that could be about several variations gives a warning for the whole flag, and rolls nothing back. So does a
+severe event with a low value, if its check also has milder events: once per check, it asks which of the two decides.
 """
 
 from collections.abc import Iterable, Iterator
@@ -14,21 +15,21 @@ import pyarrow as pa
 from contracts.durations import MINUTE
 from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from contracts.metrics.findings import MIN_FINDING_SCORE
+from contracts.metrics.findings import LOW_VALUE_QUESTION, MIN_FINDING_SCORE, low_value_answers, min_finding_size
 from contracts.text.formatting import with_article
 from contracts.times import format_time
 from signals.failures import Failures
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
-from signals.signal import Action, OffsetRange, Signal
+from signals.signal import CHECK_PREFIX, Action, OffsetRange, Signal
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, find_restarts
 from signals.statistics.windows import STEP, count_by_window
 from signals.store import QUIET_PERIOD
-from signals.unit_values.findings import DURING_REQUEST, INFO, WARNING, FindingArrays, attribute_findings, release_start
+from signals.unit_values.findings import DURING_REQUEST, CheckResult, FindingArrays, attribute_findings, release_start
 from signals.unit_values.observations import ALWAYS_SAMPLED_UNIT, EventArrays, concatenate
 from signals.unit_values.observing import filter_by_kind
 from signals.unit_values.sliding import LOOKBACK
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, number_lookup, to_microseconds
-from sinks.sql_text import literal
+from sinks.sql_text import literal, string_list
 from unit_metrics.kernel.arrays import Floats, hash_texts
 
 _COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values", "user_request_id", "trace_id"}
@@ -50,9 +51,11 @@ WITH flagged AS (  -- also the events after the fact window of their unit
       list(DISTINCT variation) FILTER (trace_id = report.trace_id),
       list(DISTINCT variation) FILTER (
         epoch(report.event_time) - epoch(event_time) BETWEEN -{earliness} AND {during_request}
+        AND (user_request_id = report.user_request_id) IS NOT FALSE
       ),
       list(DISTINCT variation) FILTER (
         event_time BETWEEN '{release_start}' AND report.event_time + INTERVAL {earliness} SECOND
+        AND (user_request_id = report.user_request_id) IS NOT FALSE
       )
     )
     FROM flagged WHERE kind = 'exposure' AND unit_id = report.unit_id
@@ -62,17 +65,12 @@ WITH flagged AS (  -- also the events after the fact window of their unit
   SELECT *, abs(map_values(values)[1]) AS size
   FROM (SELECT *, [variation] AS variations, event_time AS reported_at FROM flagged UNION ALL BY NAME FROM unflagged)
   WHERE kind = 'guardrail'
-), milder AS (  -- if a check's severity varies, the severity decides
-  SELECT guardrail, count_if(size > 0 AND size < {score}) > count_if(size >= {score}) AS has_low_passes,
-    bool_or(severity = 'info') AND min(size) > 0 AND count_if(size >= {score}) > count_if(size < {score}) AS counts_zero
-  FROM checks WHERE NOT {severity} GROUP BY ALL
 )
 SELECT DISTINCT ON (event_time, unit_id, guardrail)
   event_time, array_to_string(list_sort(variations), ' or ') AS variation, unit_id, guardrail, severity,
   values::VARCHAR AS report
-FROM checks LEFT JOIN milder USING (guardrail)
+FROM checks
 WHERE {conditions}
-  AND if(counts_zero IS NULL OR (has_low_passes AND confirmed IS NOT TRUE), size >= {score}, size > 0 OR counts_zero)
   AND reported_at >= '{since}'{until}
 ORDER BY event_time"""
 
@@ -102,35 +100,42 @@ class SevereIssueDetector(Detector[GuardrailRule]):
     def observe(self, events: pa.Table) -> FindingArrays:
         """Return what may report an issue, and the exposures, which show a unit's variation and a variation's restart.
 
-        Sampling keeps all findings. Events with a low value are kept too, but sampled: milder events of their check may
-        arrive in another batch, and turn them into findings.
+        Sampling keeps all findings. Low values are kept too, but sampled: the milder events that put them in doubt may
+        arrive in another batch.
         """
         checks = self._observe_checks(filter_by_kind(events, "guardrail"))
-        checks = replace(
-            checks, unit=np.where(checks.is_finding | (checks.label > 0), ALWAYS_SAMPLED_UNIT, checks.unit)
-        )
-        observations = concatenate([checks.at((checks.label == 0) & (checks.value >= 0)), checks.sample_milder()])
+        is_low = checks.label == CheckResult.LOW_VALUE
+        checks = replace(checks, unit=np.where(is_low, checks.unit, ALWAYS_SAMPLED_UNIT))
+        observations = concatenate([checks.findings, checks.at(is_low), checks.sample_milder()])
         if "variation" not in events.column_names:
             return observations
         observations = concatenate([observations, FindingArrays.of(self.contract, filter_by_kind(events, "exposure"))])
         return observations.at(observations.variation >= 0)
 
     def _observe_checks(self, events: pa.Table) -> FindingArrays:
-        """Return a row for each guardrail event. Its value is negative if the rule does not count it anyway."""
-        guardrails = DictionaryColumn.encode(events["guardrail"])
-        labels = DictionaryColumn.encode(events["severity"]).map_to_integers(self._label_severity, np.int16)
-        is_watched = guardrails.where(lambda name: not self.rule.guardrails or name in self.rule.guardrails)
+        """Return a row for each guardrail event."""
         rows = FindingArrays.of(self.contract, events)
-        if self.rule.confirmed:
-            is_watched &= (labels > 0) | rows.is_confirmed
-
+        guardrails, severities = (DictionaryColumn.encode(events[name]) for name in ("guardrail", "severity"))
         sizes = np.abs(number_lookup(events["values"], "value").fill_null(0).to_numpy())
+        min_sizes = np.array([min_finding_size(self.contract, name) for name in guardrails.values])[guardrails.codes]
+
+        is_watched = guardrails.where(lambda name: not self.rule.guardrails or name in self.rule.guardrails)
+        counts = is_watched & (rows.is_confirmed | (not self.rule.confirmed))
+        counts &= severities.where(lambda severity: severity != "info" and self.rule.severity in {None, severity})
+        is_severe = severities.where(lambda severity: severity == "severe")
+        is_undeclared = is_watched & guardrails.where(lambda name: name not in self.contract.flag.findings)
+        results = {
+            CheckResult.FINDING: counts & (sizes >= min_sizes),
+            CheckResult.LOW_VALUE: counts & is_undeclared & is_severe,
+            CheckResult.MILDER: is_undeclared & ~is_severe,
+        }
         return replace(
             rows,
             time=published_at(events),  # people may confirm an issue days later
-            value=np.where(is_watched, sizes, -1),
-            label=(labels * is_watched).astype(np.int16),
+            value=sizes,
+            label=np.select([*results.values()], [*results], CheckResult.IGNORED).astype(np.int16),
             key=hash_texts(events["guardrail"]),
+            guardrail=np.array(guardrails.values, object)[guardrails.codes],
             subject=rows.unit,
             rank=rows.time,
         )
@@ -138,7 +143,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
     def watch(self, observations: FindingArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
         windows = time_range.window_ends()
         names = [*sorted(self.contract.variations), None]
-        reports = attribute_findings(self.contract, observations)
+        reports = attribute_findings(self.contract, observations.findings, observations)
         new_reports = count_by_window(reports, reports.time + STEP, len(names), windows)
         recent_reports = count_by_window(reports, reports.time + QUIET_PERIOD, len(names), windows)
 
@@ -158,18 +163,42 @@ class SevereIssueDetector(Detector[GuardrailRule]):
                     describe=partial(describe, variation),
                     is_over=partial(_is_over, observations, variation, recent_reports[variation], windows),
                 )
+        yield from self._watch_low_values(observations, time_range)
+
+    def _watch_low_values(self, observations: FindingArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        """Yield a series for each check with doubted events. It has a scope of its own, so it hides no finding."""
+        windows = time_range.window_ends()
+        doubted = attribute_findings(self.contract, observations.at(observations.is_doubted), observations)
+        asked = {scope.segment for scope in time_range.open_scopes if scope.segment}
+        for segment in sorted({CHECK_PREFIX + name for name in doubted.guardrail} | asked):
+            times = doubted.time[doubted.guardrail == segment.removeprefix(CHECK_PREFIX)]
+            has_asked = self.scope(None, segment) in time_range.restarts
+            fires = np.isin(windows, (times // STEP + 1) * STEP) & (not has_asked)
+            yield RuleSeries(
+                detector=self,
+                variation=None,
+                segment=segment,
+                since=windows - STEP,
+                until=windows,
+                fires=fires,
+                units=np.zeros(len(windows)),
+                curve=fires.astype(float),
+                describe=lambda _window: {},
+                is_over=lambda signal: windows > signal.time + QUIET_PERIOD,
+            )
 
     def warning_advice(self, signal: Signal) -> Action | None:
+        if signal.doubted_check:
+            return Action(immediate=f"{LOW_VALUE_QUESTION} {low_value_answers(signal.doubted_check)}")
         advice = f"find out which variation gave the answer; then run evidence signals ack {signal.id[:8]} --why TEXT"
         return Action(immediate=advice) if signal.variation is None else None
 
     def summary(self, signal: Signal) -> str:
+        if signal.doubted_check:
+            return (
+                f"a severe event of {signal.doubted_check} is no finding, since its value is under {MIN_FINDING_SCORE}"
+            )
         return self._name_issue(signal.variation, " or ".join(self.rule.guardrails or ["severe finding"]))
-
-    def _label_severity(self, severity: str | None) -> int:
-        if severity == "info":
-            return INFO
-        return WARNING if self.rule.severity not in {None, severity} else 0
 
     def _name_issue(self, variation: str | None, issue: str) -> str:
         finding = with_article("confirmed " * self.rule.confirmed + issue)
@@ -182,19 +211,24 @@ class SevereIssueDetector(Detector[GuardrailRule]):
     def query(self, signal: Signal) -> str:
         """Return a query for all reports of a signal so far."""
         severity = "severity = 'severe'" if self.rule.severity else "severity <> 'info'"
-        conditions = [
-            f"variations = [{literal(signal.variation)}]" if signal.variation else "len(variations) > 1",
-            severity,
-        ]
+        is_finding = f"size >= {MIN_FINDING_SCORE}"
+        if by_severity := [name for name in self.contract.flag.findings if not min_finding_size(self.contract, name)]:
+            is_finding = f"({is_finding} OR guardrail IN {string_list(by_severity)})"
+        if signal.doubted_check:
+            is_about_flag = "len(variations) > 0"
+            is_low = f"size < {MIN_FINDING_SCORE}"
+            conditions = [is_about_flag, "severity = 'severe'", is_low, f"guardrail = {literal(signal.doubted_check)}"]
+        elif signal.variation:
+            conditions = [f"variations = [{literal(signal.variation)}]", severity, is_finding]
+        else:
+            conditions = ["len(variations) > 1", severity, is_finding]
         if self.rule.guardrails:
             conditions.append(f"guardrail IN ({', '.join(map(literal, self.rule.guardrails))})")
         if self.rule.confirmed:
             conditions.append("confirmed")
         return _REPORTS.format(
             flag=literal(signal.flag_key),
-            severity=severity,
             conditions=" AND ".join(conditions),
-            score=MIN_FINDING_SCORE,
             earliness=ALLOWED_EARLINESS // 1_000_000,
             during_request=DURING_REQUEST // 1_000_000,
             release_start=format_time(release_start(self.contract, signal.time)),
@@ -210,7 +244,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         """Yield a signal for the first and the last report of each variation, among the events of any flags."""
         is_this_flag = flag_keys.where(self.contract.flag_key.__eq__)
         checks = events.filter(pa.array(is_this_flag))
-        reports = checks.filter(pa.array(self._observe_checks(checks).is_finding))
+        reports = checks.filter(pa.array(self._observe_checks(checks).label == CheckResult.FINDING))
         published = published_at(reports)
         variations = DictionaryColumn.encode(reports["variation"]).codes
         for variation in dict.fromkeys(variations.tolist()):

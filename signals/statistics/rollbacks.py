@@ -41,11 +41,8 @@ _MIN_RESTART_UNITS: Final = 3
 
 def is_rolled_back(observations: EventArrays, variation: int, windows: Integers) -> Booleans:
     """Return at the end of which sliding windows the variation has stopped getting units."""
-    observations = (
-        observations.at((observations.time >= windows[0] - ROLLBACK_LOOKBACK) & (observations.time < windows[-1]))
-        .by_unit()
-        .by_variation()
-    )
+    is_recent = (observations.time >= windows[0] - ROLLBACK_LOOKBACK) & (observations.time < windows[-1])
+    observations = observations.by_unit(is_recent).by_variation()
     return _is_reassigned(observations, variation, windows) | _is_switched_off(observations, variation, windows)
 
 

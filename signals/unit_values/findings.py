@@ -1,38 +1,46 @@
 """Selects the guardrail events that are findings, and says which variation each is about. Pure.
 
 A finding without a flag belongs to the request that it names or is dated in, or else to its unit's only variation in
-the release.
+the release. A finding that names a request never belongs to an exposure that names another request.
 """
 
 from dataclasses import dataclass, field, replace
+from enum import IntEnum
 from typing import Final, Self
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.durations import MINUTE, Instant
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from contracts.metrics.findings import MIN_FINDING_SCORE, MilderEvents
 from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 
-WARNING: Final = 1
-INFO: Final = 2
-"""The labels of guardrail events whose severity is too mild for the rule. All other events have the label 0."""
-
 DURING_REQUEST: Final = MINUTE
 """A finding that is dated so soon after an exposure is about that request: a live check, or a review with its time."""
+
+
+class CheckResult(IntEnum):
+    """What a guardrail event means to a rule."""
+
+    IGNORED = 0
+    FINDING = 1
+    LOW_VALUE = 2
+    """Severe, but too low for a finding. The flag file does not say whether the check's value or severity decides."""
+    MILDER = 3
+    """Not severe, and of such a check."""
 
 
 @dataclass
 class FindingArrays(EventArrays):
     """Exposures and guardrail events.
 
-    A guardrail event has the size of its value in `value`, its unit in `subject`, its event time in `rank`, and a hash
-    of its guardrail in `key`. Its `time` is when it was published.
+    A guardrail event has its `CheckResult` in `label`, its unit in `subject`, its event time in `rank`, and a hash of
+    its guardrail in `key`. Its `time` is when it was published.
     """
 
     request: Integers = field(default_factory=lambda: np.empty(0, np.int64))
@@ -41,6 +49,8 @@ class FindingArrays(EventArrays):
     partition: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """Of an event without a flag. Its unit's exposures are in the same partition."""
     is_confirmed: Booleans = field(default_factory=lambda: np.empty(0, bool))
+    guardrail: npt.NDArray[np.object_] = field(default_factory=lambda: np.empty(0, object))
+    """The name of a guardrail event's check. Rows share their texts."""
 
     @classmethod
     def of(cls, contract: Contract, events: pa.Table) -> Self:
@@ -53,32 +63,24 @@ class FindingArrays(EventArrays):
         return rows
 
     @property
-    def is_finding(self) -> Booleans:
-        """Which events report an issue. What that takes depends on the milder events of the same guardrail."""
-        is_milder = self.label > 0
-        min_sizes = np.full(len(self), MIN_FINDING_SCORE)
-        for guardrail in np.unique(self.key[is_milder]):
-            is_own = self.key == guardrail
-            milder = self.at(is_own & is_milder)
-            counts = MilderEvents(
-                infos=int(np.sum(milder.label == INFO)),
-                zeros=int(np.sum(milder.value == 0)),
-                low_scores=int(np.sum((milder.value > 0) & (milder.value < MIN_FINDING_SCORE))),
-                high_scores=int(np.sum(milder.value >= MIN_FINDING_SCORE)),
-            )
-            min_sizes[is_own] = counts.min_finding_size(is_confirmed=False)
-            min_sizes[is_own & self.is_confirmed] = counts.min_finding_size(is_confirmed=True)
-        return np.asarray(~is_milder & (self.value >= min_sizes))
+    def findings(self) -> Self:
+        return self.at(self.label == CheckResult.FINDING)
+
+    @property
+    def is_doubted(self) -> Booleans:
+        """Which events have a low value, and are severe although other events of their check are not."""
+        return (self.label == CheckResult.LOW_VALUE) & np.isin(self.key, self.key[self.label == CheckResult.MILDER])
 
     @property
     def flagless_findings(self) -> Self:
-        return self.at(self.is_finding & (self.variation == ANY_VARIATION))
+        """The findings without a flag, and the doubted events that a person has confirmed. They may be days late."""
+        is_reported = (self.label == CheckResult.FINDING) | (self.is_doubted & self.is_confirmed)
+        return self.at(is_reported & (self.variation == ANY_VARIATION))
 
     def sample_milder(self) -> Self:
-        """Return a milder event of each guardrail, minute and severity with the value 0, and one with another value."""
-        milder = self.at(self.label > 0)
-        kinds = milder.label.astype(np.int64) * 2 + (milder.value == 0)
-        _, rows = np.unique(hash_rows(milder.key, milder.time // MINUTE, kinds), return_index=True)
+        """Return one milder event of each guardrail and minute."""
+        milder = self.at(self.label == CheckResult.MILDER)
+        _, rows = np.unique(hash_rows(milder.key, milder.time // MINUTE), return_index=True)
         return milder.at(rows)
 
 
@@ -87,23 +89,22 @@ def release_start(contract: Contract, time: Instant) -> Instant:
     return min((since for state, since in contract.states if state != "offline" and since <= time), default=0)
 
 
-def attribute_findings(contract: Contract, observations: FindingArrays) -> FindingArrays:
+def attribute_findings(contract: Contract, findings: FindingArrays, observations: FindingArrays) -> FindingArrays:
     """Return the findings about the flag. The variation is the number after the last if it could be one of several."""
-    findings = observations.at(observations.is_finding)
     flagless = np.flatnonzero(findings.variation == ANY_VARIATION)
-    exposures = observations.at(observations.is_exposure & np.isin(observations.unit, findings.subject[flagless]))
-    exposures = exposures.by_unit()
+    exposures = observations.by_unit(observations.is_exposure & np.isin(observations.unit, findings.subject[flagless]))
 
     variation = findings.variation.copy()
     for row in flagless[np.isin(findings.subject[flagless], exposures.unit)]:
         of_unit = slice(*np.searchsorted(exposures.unit, findings.subject[row] + np.arange(2)))
         times = exposures.time[of_unit]
-        is_before = times <= findings.rank[row] + ALLOWED_EARLINESS
+        is_other_request = (exposures.request[of_unit] != 0) & (findings.request[row] != 0)
+        may_be_meant = (times <= findings.rank[row] + ALLOWED_EARLINESS) & ~is_other_request
         matches = (
             (exposures.request[of_unit] == findings.request[row]) & (findings.request[row] != 0),
             (exposures.trace[of_unit] == findings.trace[row]) & (findings.trace[row] != 0),
-            is_before & (times >= findings.rank[row] - DURING_REQUEST),
-            is_before & (times >= release_start(contract, findings.rank[row])),
+            may_be_meant & (times >= findings.rank[row] - DURING_REQUEST),
+            may_be_meant & (times >= release_start(contract, findings.rank[row])),
         )
         if (best := next(filter(np.any, matches), None)) is not None:
             first, *others = np.unique(exposures.variation[of_unit][best])

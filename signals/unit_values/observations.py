@@ -1,7 +1,7 @@
 """The few numbers per event that a rollback rule keeps for a metric."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Any, Final, Self, cast
 
 import numpy as np
@@ -90,7 +90,12 @@ class StepArrays(EventArrays):
     latency: Floats = field(default_factory=lambda: np.empty(0))
     cost: Floats = field(default_factory=lambda: np.empty(0))
     tokens: Floats = field(default_factory=lambda: np.empty(0))
-    has_many_calls: Booleans = field(default_factory=lambda: np.empty(0, bool))
+    bill_rule: Codes = field(default_factory=lambda: np.empty(0, np.int8))
+
+
+def without_step_columns(events: EventArrays) -> EventArrays:
+    """Return the same arrays without those of `StepArrays`, so that a later selection copies less."""
+    return EventArrays(*(getattr(events, column.name) for column in fields(EventArrays)))
 
 
 def concatenate[Rows: EventRows](parts: Sequence[Rows]) -> Rows:

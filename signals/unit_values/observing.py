@@ -205,7 +205,7 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
         rows.subject[has_own_time(partial(_read_marker, events))] = 0
 
     if part.needs_requests:
-        rows = observe_steps(rows, events)
+        rows = observe_steps(part, rows, events)
     if has_flag:
         return rows.at(rows.variation >= 0)
 

@@ -162,7 +162,7 @@ def deduplicate_readings(readings: EventArrays, within: Duration) -> EventArrays
     max_distance = np.where((events.version > 0) & (events.subject == 0) & ~has_flag, NEVER, within)
     is_original = ~has_key
     is_original[has_key] = ~copies.find_duplicates(max_distance)
-    return _break_ties(readings.at(readings.rows_by_unit(is_original)))
+    return _break_ties(readings.by_unit(is_original))
 
 
 def follows_within(events: EventArrays, length: Duration) -> Booleans:

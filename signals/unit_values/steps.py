@@ -8,6 +8,7 @@ import pyarrow as pa
 from contracts.flags import Metric
 from signals.unit_values.observations import IGNORED, EventArrays, StepArrays
 from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.call_outcomes import TimedOutcomes
 from unit_metrics.kernel.calls import Attempts
 from unit_metrics.kernel.duplicates import Copies, hash_copies
@@ -22,9 +23,9 @@ def observe_attempts(rows: EventArrays, exposures: pa.Table) -> StepArrays:
     return StepArrays(**vars(rows) | columns, copy=hash_rows(rows.unit, copy))
 
 
-def observe_steps(rows: EventArrays, outcomes: pa.Table) -> StepArrays:
+def observe_steps(metric: Metric, rows: EventArrays, outcomes: pa.Table) -> StepArrays:
     """Add to the observations of call outcomes what pairs them with attempts."""
-    return StepArrays(**vars(rows) | vars(TimedOutcomes.of_outcomes(rows, outcomes)))
+    return StepArrays(**vars(rows) | vars(TimedOutcomes.of_outcomes(rows, outcomes, BillRule.of(metric.bills))))
 
 
 def combine_steps(metric: Metric, events: EventArrays, readings: EventArrays) -> EventArrays:
@@ -43,9 +44,10 @@ def combine_steps(metric: Metric, events: EventArrays, readings: EventArrays) ->
 
 
 def _distinct_attempts(events: StepArrays) -> Attempts:
-    rows = events.rows_by_unit(events.is_exposure)
-    copies = Copies.without_versions(events.copy[rows], events.time[rows], events.checksum[rows])
-    distinct = events.at(rows[~copies.find_duplicates()])
+    is_distinct = events.is_exposure
+    copies = Copies.without_versions(events.copy[is_distinct], events.time[is_distinct], events.checksum[is_distinct])
+    is_distinct[np.flatnonzero(is_distinct)[copies.find_duplicates()]] = False
+    distinct = events.by_unit(is_distinct)
     return Attempts(
         time=distinct.time,
         unit=distinct.unit,

@@ -11,7 +11,7 @@ from contracts.durations import DAY, Duration, Instant
 from contracts.flag_files.fields import Goal
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
-from signals.unit_values.observations import IGNORED, OFFLINE, EventArrays
+from signals.unit_values.observations import IGNORED, OFFLINE, EventArrays, without_step_columns
 from signals.unit_values.observing import states_at
 from signals.unit_values.readings import MetricReadings, UnitValues, deduplicate_readings, follows_within
 from signals.unit_values.steps import combine_steps
@@ -36,7 +36,7 @@ class MetricTimeline:
     @cached_property
     def exposures(self) -> EventArrays:
         """All exposures, including any outside the test, in order of unit and time."""
-        return EventArrays.select(self.observations, self.observations.rows_by_unit(self.observations.is_exposure))
+        return without_step_columns(self.observations).by_unit(self.observations.is_exposure)
 
     @cached_property
     def tested_exposures(self) -> EventArrays:
@@ -52,7 +52,7 @@ class MetricTimeline:
             readings = events.at(~events.is_exposure & (events.label == number))
             readings = deduplicate_readings(readings, self.contract.window.maximum)
             readings = combine_steps(part, events, readings)
-            by_part.append(EventArrays.select(readings, np.flatnonzero(readings.value != IGNORED)))
+            by_part.append(without_step_columns(readings).at(readings.value != IGNORED))
         return by_part
 
     @cached_property

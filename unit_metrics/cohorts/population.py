@@ -1,7 +1,7 @@
 """Selects each candidate's cohorts: the units of the current phase, and the units of the last few days."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
@@ -13,7 +13,6 @@ from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.unit_sets import EntrySet, UnitSet
 from unit_metrics.entries.entry_query import EntryQuery
-from unit_metrics.entries.recount import COPY_SCOPES
 from unit_metrics.history.history import ExperimentHistory, Phase
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.tasks.reader import SnapshotReader
@@ -48,10 +47,11 @@ class ExperimentPopulation:
     """`attributes`, `ids` and `segments` are read from each unit's entry; see `EntryQuery`."""
     with_ids: bool = False
     with_profiles: bool = False
-    is_recount: bool = False
     is_phase_only: bool = False
     """Whether `PHASE_SCOPE` is the only scope. A returning unit then has one entry, instead of up to six."""
-    outages: Sequence[TimeSpan] = ()
+    with_recounts: bool = False
+    outages: Mapping[str, Sequence[TimeSpan]] = field(default_factory=dict)
+    """These two fields are as in `EntryQuery`."""
     _entries: dict[tuple[int, str | None, str | None], EntrySet] = field(default_factory=dict)
     _cohorts: dict[tuple[str, str, str | None], Cohort] = field(default_factory=dict)
 
@@ -82,17 +82,6 @@ class ExperimentPopulation:
         phase_ends = [span.until for span in self.history.spans_of_states([self.phase])[-1:]]
         decision_time = self.history.contract.decision_time or ALL_TIME.until
         return min(decision_time, self._ran_until([self.control]), self._ran_until(self.candidates), *phase_ends)
-
-    @cached_property
-    def recount(self) -> ExperimentPopulation:
-        """The same experiment with its doubted IDs overruled, and without attributes and segments."""
-        undivided = replace(self, attributes=(), segments=(), with_profiles=False, _entries={}, _cohorts={})
-        return replace(undivided, with_ids=True, is_recount=True)
-
-    def without(self, outages: Sequence[TimeSpan]) -> ExperimentPopulation:
-        """Return the same phase without the calls of these times, and without their outcomes."""
-        undivided = replace(self, attributes=(), segments=(), with_profiles=False, _entries={}, _cohorts={})
-        return replace(undivided, is_phase_only=True, outages=outages)
 
     def cohort(self, candidate: str, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
         """Return the cohort of a candidate and control.
@@ -127,7 +116,7 @@ class ExperimentPopulation:
                 with_profiles=self.with_profiles,
                 only=only,
                 grows_until=self.grows_until,
-                is_recount=self.is_recount,
+                with_recounts=self.with_recounts,
                 outages=self.outages,
             )
             self._entries[since, unit, only] = EntrySet.read(self.reader, self.history, query)
@@ -159,8 +148,6 @@ class ExperimentPopulation:
     def _scopes(self, since: Instant) -> dict[str, list[TimeSpan]]:
         history = self.history
         scopes = {PHASE_SCOPE: history.spans_of_states([self.phase], since)}
-        if self.is_recount:
-            return scopes | dict.fromkeys(COPY_SCOPES, scopes[PHASE_SCOPE])
         if self.is_phase_only:
             return scopes
         scopes[RELEASE_SCOPE] = history.spans_of_states(["internal", *_PUBLIC_STATES])

@@ -1,7 +1,7 @@
 """Sets of units whose rows stay in the tasks that have read them. The caller gets only summaries of those rows."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from itertools import islice, product
 from threading import Lock
@@ -41,6 +41,7 @@ class EntrySet:
     slices: Sequence[object]
     """The engine's handle of each slice's blocks."""
     layout: EntryLayout
+    _arrivals: dict[tuple[str, str], _Arrivals] = field(default_factory=dict, compare=False)
 
     @classmethod
     def read(cls, reader: SnapshotReader, history: ExperimentHistory, query: EntryQuery) -> Self:
@@ -57,6 +58,9 @@ class EntrySet:
 
     def units(self, variation: str, scope: str) -> UnitSet:
         """Return the units that entered a scope in a variation."""
+        if (variation, scope) not in self._arrivals:
+            scopes = [scope] if scope in self.layout.query.recounts else [*self.layout.query.scopes]
+            self._arrivals.update(self.summarise(partial(_count_arrivals, scopes)))
         minutes, times = self._arrivals[variation, scope]
         return UnitSet(
             self, variation, scope, minutes, TimeSpan(int(times.low), int(times.high) + 1) if times else None
@@ -80,8 +84,9 @@ class EntrySet:
                 yield from self.engine.run(partial(_call_with_block, function, number), [blocks])
 
     @cached_property
-    def _arrivals(self) -> Mapping[tuple[str, str], _Arrivals]:
-        return self.summarise(_count_arrivals)
+    def changed_scopes(self) -> Collection[str]:
+        """All scopes, except for the recounts that change no unit."""
+        return self.summarise(_list_scopes).keys()
 
 
 @dataclass(frozen=True)
@@ -128,9 +133,13 @@ def _call_with_groups[Result](
     return [function(block.group(variation, scope), *arguments) for variation in variations]
 
 
-def _count_arrivals(block: EntryTable) -> dict[tuple[str, str], _Arrivals]:
+def _list_scopes(block: EntryTable) -> dict[str, int]:
+    return {scope: 1 for _, scope in block.members}
+
+
+def _count_arrivals(scopes: Sequence[str], block: EntryTable) -> dict[tuple[str, str], _Arrivals]:
     def arrivals_of(group: UnitGroup) -> _Arrivals:
         return _Arrivals(TimeCounts.of(group.entered_at, MINUTE), Extent.of(group.entered_at))
 
-    names = product(block.layout.variations, block.layout.query.scopes)
+    names = product(block.layout.variations, scopes)
     return {(variation, scope): arrivals_of(block.group(variation, scope)) for variation, scope in names}

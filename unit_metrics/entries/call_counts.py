@@ -12,7 +12,7 @@ from contracts.flags import Contract
 from contracts.metrics.windows import MetricWindow
 from contracts.wire.spellings import call_field
 from sinks.formats.arrays import Booleans, filter_array, is_run_start
-from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.arrays import Floats, hash_rows
 from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,
     CallOutcomes,
@@ -21,6 +21,7 @@ from unit_metrics.kernel.call_outcomes import (
     outcome_preferences,
 )
 from unit_metrics.kernel.calls import Attempts, CallMark
+from unit_metrics.kernel.duplicates import find_repeated
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.grouping import find_shared_keys
@@ -31,8 +32,8 @@ from unit_metrics.lake.metrics import MAX_COUNT
 
 OUTCOME_COLUMNS: Final = {
     **dict.fromkeys(["call_id", "request_key"], pa.int64()),
-    **dict.fromkeys(["is_from_client", "has_many_calls", "is_cached", "is_hedged"], pa.bool_()),
-    **dict.fromkeys(["preference", "faults"], pa.int8()),
+    **dict.fromkeys(["is_from_client", "is_cached", "is_hedged"], pa.bool_()),
+    **dict.fromkeys(["preference", "faults", "bill_rule"], pa.int8()),
     **dict.fromkeys(["latency", "cost", "tokens"], pa.float64()),
 }
 """The columns that readings have for `CallOutcomes`."""
@@ -44,8 +45,7 @@ class CallRoles:
     def __init__(self, contract: Contract, calls: UnitEvents, readings: UnitEvents) -> None:
         self.is_attempt = ~CallMark.EVALUATION.is_in(calls["marks"])
         attempts = as_attempts(calls.without(~self.is_attempt))
-        has_bills = readings["request_key"][readings["named"] == ANY_VARIATION].any()
-        may_have_steps = has_bills or len(find_shared_keys(attempts)) > 0
+        may_have_steps = _may_have_bills(readings) or len(find_shared_keys(attempts)) > 0
         self.steps = find_steps(attempts, readings) if may_have_steps else None
         """For each reading; None if every request has one attempt and no bill."""
 
@@ -72,6 +72,8 @@ class CallRoles:
             np.add.at(self.retries, rows, listing["retries"][attempt >= 0])
         self.is_guessed = by_call(requests.is_guessed)
         self.fallback = by_call(requests.fallback)
+        self.is_handed_over = by_call(_ends_with_other_variation(attempts, requests) & ~requests.fallback)
+        """Whether another variation's model had the last word. That counts as a helper, but may be the answer."""
         self.failed = by_call(requests.failed)
         self.cancelled = by_call(requests.cancelled)
         self.faults = by_call(requests.faults & ~_faults_with_metric(contract))
@@ -135,6 +137,7 @@ def describe_calls(
         "fallbacks": fallbacks,
         "fallback": fallbacks > 0,
         "reported_fallbacks": ranges.count(roles.fallback & ~roles.drifted),
+        "handovers": ranges.count(roles.is_handed_over),
         "drifted_requests": ranges.count(roles.drifted),
         "failures": failures,
         "failed": failures > 0,
@@ -173,6 +176,19 @@ def find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:
     """Return for each reading which request it is a step of."""
     is_call = np.equal(readings["preference"], OutcomePreference.CALL_EVENT)
     return Steps.of(attempts, as_outcomes(readings.without(~is_call))).spread(is_call)
+
+
+def _may_have_bills(readings: UnitEvents) -> bool:
+    """Return whether any call outcome names a request, but no flag or the same request as another call outcome."""
+    named = np.flatnonzero(readings["request_key"])
+    has_flagless = (readings["named"][named] == ANY_VARIATION).any()
+    return bool(has_flagless or len(find_repeated(hash_rows(readings.unit[named], readings["request_key"][named]))))
+
+
+def _ends_with_other_variation(attempts: Attempts, requests: Requests) -> Booleans:
+    """Return the requests whose final attempt ran a model that another variation declares."""
+    marks = attempts.marks[requests.last_attempt]
+    return CallMark.OTHER_MODEL.is_in(marks) & ~CallMark.UNKNOWN_MODEL.is_in(marks)
 
 
 def _faults_with_metric(contract: Contract) -> int:

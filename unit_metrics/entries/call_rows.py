@@ -22,6 +22,7 @@ from unit_metrics.history.call_reports import REPORT_COLUMNS, encode_reports
 from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.calls import NO_KEY, CallMark, request_keys
 from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded, is_other_unit
+from unit_metrics.kernel.request_ids import read_id_forms
 from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.hashing import Hashes, hash_ids
@@ -70,7 +71,6 @@ class CallConverter:
         query = self.query
         ids = ["unit_id"] if query.with_ids or query.unit else []
         ids += ["assigned_id"] if query.unit else []
-        ids += ["event_id", "request_id"] if query.is_recount else []
         return pa.schema(
             {
                 "unit": pa.uint64(),  # the hash of the compared unit's ID
@@ -81,6 +81,7 @@ class CallConverter:
                 "call_id": pa.int64(),  # this and `request_key` are as in `Attempts`
                 "request_key": pa.int64(),
                 "trace": pa.int32(),  # a hash; 0 without a trace
+                "id_form": pa.uint8(),  # the `IdForm` of the request's ID
                 "variation": pa.uint16(),
                 "marks": pa.uint16(),
                 "routes": pa.from_numpy_dtype(self.classifier.routes_type),
@@ -147,6 +148,7 @@ class CallConverter:
         variation, marks, routes = self.classifier.classify(reports, time)
         marks[is_during(self.offline, time)] |= CallMark.OFFLINE.value
         request_ids, traces = (self._hash_key(exposures, name) for name in ("user_request_id", "trace_id"))
+        is_own_id = request_ids == (self._hash_key(exposures, "unit_id") if query.unit else units.view(np.int64))
 
         columns: dict[str, Any] = {
             "unit": units,
@@ -157,6 +159,7 @@ class CallConverter:
             "call_id": hash_ids(exposures["event_id"]).view(np.int64),
             "request_key": request_keys(request_ids, traces),
             "trace": traces.astype(np.int32),
+            "id_form": read_id_forms(exposures["user_request_id"], is_own_id, self.contract.unit),
             "variation": variation,
             "marks": marks,
             "routes": routes,
@@ -170,9 +173,6 @@ class CallConverter:
             columns["assigned_id"] = exposures["unit_id"].cast(pa.string())
         if query.with_profiles:
             columns |= _encode_profiles(exposures)
-        if query.is_recount:
-            request_id = pc.coalesce(*(exposures[name].cast(pa.string()) for name in ("user_request_id", "trace_id")))
-            columns |= {"event_id": exposures["event_id"].cast(pa.string()), "request_id": request_id}
         for number, name in enumerate(query.attributes):
             columns[f"attribute_{number}"] = map_lookup(exposures["attributes"], name).cast(pa.string())
         for number, name in enumerate(query.ids):

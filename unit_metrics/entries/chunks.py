@@ -9,14 +9,15 @@ from functools import cached_property
 from itertools import pairwise
 from mmap import ACCESS_READ, mmap
 from tempfile import TemporaryFile
-from typing import IO, Final
+from typing import IO, Any, Final
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import Duration
-from sinks.formats.arrays import Booleans, filter_array
+from sinks.formats.arrays import Booleans, Integers, filter_array
 from sinks.formats.parquet import BUFFER_BYTES
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.kernel.arrays import is_set
@@ -91,6 +92,16 @@ def estimate_bytes(schema: pa.Schema, row_count: int) -> int:
     """Return about how many bytes some rows take in a scratch file."""
     row_bits = sum(kind.bit_width if pa.types.is_primitive(kind) else _TEXT_BITS for kind in schema.types)
     return row_count * row_bits // 8
+
+
+def has_unit(rows: pa.Table, units: Integers) -> Booleans:
+    """Return which calls, readings or entries are of these units, given their hashes."""
+    return is_set(pc.is_in(rows["unit"], pa.array(units.view(np.uint64))))
+
+
+def with_columns(rows: pa.Table, **columns: npt.NDArray[Any]) -> pa.Table:
+    """Return rows with other values in some of their columns."""
+    return pa.table({name: columns.get(name, rows[name]) for name in rows.column_names})
 
 
 def as_dropped(rows: pa.RecordBatch) -> pa.RecordBatch:

@@ -46,7 +46,7 @@ class EntryTable:
     layout: EntryLayout
     columns: Mapping[str, PackedColumn]
     members: Mapping[tuple[str, str], Rows]
-    """The rows of each variation and scope, in order of time."""
+    """The rows of each variation and scope, in order of time. A recount is listed only if it changes any entry."""
 
     @classmethod
     def of(cls, unordered: pa.Table, layout: EntryLayout) -> Self:
@@ -57,10 +57,15 @@ class EntryTable:
         row_of_entry = np.empty(len(order), np.int32)
         row_of_entry[order] = np.arange(len(order))
 
+        bits = {scope: bit for bit, scope in enumerate([*layout.query.scopes, *layout.query.recounts])}
+        for scope in layout.query.recounts:
+            if not ((scopes >> bits[scope] ^ scopes) & 1).any():
+                del bits[scope]
+
         members = {}
         for number, name in enumerate(layout.variations):
             entries = by_time[variation[by_time] == number]
-            for bit, scope in enumerate(layout.query.scopes):
+            for scope, bit in bits.items():
                 members[name, scope] = _slice_if_consecutive(row_of_entry[entries[scopes[entries] & 1 << bit > 0]])
         return cls(layout, {name: pack(unordered[name], order) for name in unordered.column_names}, members)
 
@@ -72,7 +77,9 @@ class EntryTable:
 
     def group(self, variation: str, scope: str) -> UnitGroup:
         """Return the units that entered a scope in a variation."""
-        rows = self.members[variation, scope]
+        first_scope, *_ = self.layout.query.scopes
+        is_unchanged = scope in self.layout.query.recounts and (variation, scope) not in self.members
+        rows = self.members[variation, first_scope if is_unchanged else scope]
         return UnitGroup(self, variation, rows if isinstance(rows, slice) else rows.astype(np.int64))
 
 
@@ -160,10 +167,10 @@ def into_blocks(chunks: Iterable[pa.Table], layout: EntryLayout) -> Iterator[Ent
     pending: list[pa.Table] = []
     for chunk in chunks:
         if sum(map(len, pending)) >= ENTRIES_PER_BLOCK:
-            yield EntryTable.of(pa.concat_tables(pending), layout)
+            yield EntryTable.of(pa.concat_tables(pending, promote_options="default"), layout)
             pending.clear()
         pending.append(_encode_attributes(chunk))
-    yield EntryTable.of(pa.concat_tables(pending), layout)
+    yield EntryTable.of(pa.concat_tables(pending, promote_options="default"), layout)
 
 
 def _encode_attributes(entries: pa.Table) -> pa.Table:

@@ -1,7 +1,8 @@
 """Describes which entries to read."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -10,6 +11,11 @@ from contracts.durations import Instant
 from sinks.formats.arrays import Integers
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.lake.metrics import EventName
+
+ID_RECOUNTS: Final = ("all events", "first copies", "last copies")
+"""The scopes in which doubted IDs are overruled; see `unit_metrics.entries.doubted_ids`."""
+
+BILL_RECOUNT: Final = "bills as copies"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,10 +49,15 @@ class EntryQuery:
     """If set, only the unit with this ID is read."""
     grows_until: Instant = ALL_TIME.until
     """From this time on, only events within a metric's `minimumWindow` count."""
-    is_recount: bool = False
-    """Whether doubted IDs are overruled; see `unit_metrics.entries.recount`."""
-    outages: Sequence[TimeSpan] = ()
-    """Times that are left out of all variations, like the state `offline`."""
+    with_recounts: bool = False
+    """Whether the first scope is also counted in the other ways of `recounts`."""
+    outages: Mapping[str, Sequence[TimeSpan]] = field(default_factory=dict)
+    """Further recounts by name. Each leaves its times out of all variations, like the state `offline`."""
+
+    @property
+    def recounts(self) -> list[str]:
+        """The names of the scopes that have the units of the first scope, counted in another way."""
+        return [*ID_RECOUNTS, BILL_RECOUNT, *self.outages] if self.with_recounts else []
 
     def scopes_at(self, times: Integers) -> npt.NDArray[np.uint8]:
         """Return for each time a bit for each scope that contains it."""

@@ -11,11 +11,11 @@ import pyarrow as pa
 
 from contracts.durations import Duration, Instant
 from contracts.flag_files.fields import MAX_WINDOW
-from contracts.flags import ALLOWED_EARLINESS, MAX_CLOCK_ERROR
+from contracts.flags import ALLOWED_EARLINESS, MAX_CLOCK_ERROR, Metric
 from contracts.metrics.traits import doubts_free_calls, may_ignore_zeros, reads_yes_or_no
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, filter_array, is_run_start
-from unit_metrics.entries.findings import combine_findings
+from unit_metrics.entries.findings import FINDING_COLUMNS, combine_findings
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.kernel.arrays import NEVER, Floats, list_ranges, min_by_group
 from unit_metrics.kernel.first_exposures import FirstExposures
@@ -41,8 +41,6 @@ class ReadingForm(IntFlag):
     """Any other number."""
     REPEATED = 8
     """Several readings."""
-    ABOVE_ONE = 16
-    NEGATIVE = 32
 
 
 def combine_steps(readings: UnitEvents, steps: Steps, source: MetricGroup) -> UnitEvents:
@@ -84,11 +82,11 @@ def measure(  # noqa: PLR0913 - options of the query
         "variation_mismatch": matched.ranges(of_events, -ALLOWED_EARLINESS).sizes < events.sizes,
     }
 
-    if "findings" in readings.table.column_names:
-        bits = matched.events.table["findings"].fill_null(0).to_numpy()[matched.events.rows]
+    for name in filter(readings.table.column_names.__contains__, FINDING_COLUMNS):
+        bits = matched.events.table[name].fill_null(0).to_numpy()[matched.events.rows]
         during_test = matched.ranges(MetricWindow(longest_window, MAX_WINDOW), -ALLOWED_EARLINESS)
         variations = entering.calls["variation"][entering.positions]
-        measured["findings"] = combine_findings(bits, matched.events["named"], during_test, variations)
+        measured[name] = combine_findings(bits, matched.events["named"], during_test, variations)
 
     early = _find_early(entering, windows)
     for column in (column for source in sources for column in source.columns):
@@ -173,8 +171,7 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
     known = in_window.among(is_known)
     values = filter_array(counted, is_known)
 
-    if may_ignore_zeros(metric) or reads_yes_or_no(metric):
-        yield "_forms", _find_forms(values, known)
+    yield from _describe_values(metric, values, known)
     if metric.per_call:
         values = as_counted(metric, values)
         yield "", sum_ranges(values, known.start, known.stop)
@@ -202,6 +199,17 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
         yield "_lacking", np.divide(sum(lacking), np.maximum(read_counts, 1), dtype=np.float32)
     if column.may_report_calls:
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
+
+
+def _describe_values(metric: Metric, values: Floats, ranges: EventRanges) -> Iterator[tuple[str, Any]]:
+    """Yield the columns that show whether zeros are left out, and whether a yes-or-no metric gets ratings."""
+    if may_ignore_zeros(metric):
+        yield "_forms", _find_forms(values, ranges)
+    if reads_yes_or_no(metric):
+        yield (
+            "_rating",
+            np.divide(sum_ranges(values, ranges.start, ranges.stop), ranges.sizes.clip(1), dtype=np.float32),
+        )
 
 
 def _find_early(entering: FirstExposures, windows: EntryWindows) -> EventRanges:
@@ -237,7 +245,5 @@ def _find_forms(values: Floats, ranges: EventRanges) -> npt.NDArray[np.uint8]:
     forms[zeros > 0] |= ReadingForm.ZERO.value
     forms[ones > 0] |= ReadingForm.ONE.value
     forms[ranges.sizes > zeros + ones] |= ReadingForm.AMOUNT.value
-    forms[ranges.count(values > 1) > 0] |= ReadingForm.ABOVE_ONE.value
-    forms[ranges.count(values < 0) > 0] |= ReadingForm.NEGATIVE.value
     forms[ranges.sizes > 1] |= ReadingForm.REPEATED.value
     return forms

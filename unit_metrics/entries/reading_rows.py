@@ -20,7 +20,7 @@ from unit_metrics.entries.measuring import UNNAMED
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.entries.updates import find_redated
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
-from unit_metrics.kernel.bills import bill_names
+from unit_metrics.kernel.bills import BillRule, bill_names
 from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
 from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import rank_versions, read_positions
@@ -45,6 +45,8 @@ _EVENT_COLUMNS: Final = (
     "checksum",
     "values",
     "user_request_id",
+    "generation",
+    "offset",
     *NAME_COLUMNS,
 )
 _CONDITION_COLUMNS: Final = ("attributes", *GUARDRAIL_CONDITION_FIELDS)
@@ -72,7 +74,6 @@ class ReadingConverter:
     offline: Sequence[TimeSpan]
     events_since: Instant
     """Earlier events were deleted because of their age; their facts stand in for them."""
-    is_recount: bool
     findings: FindingBits = FindingBits(())  # noqa: RUF009 - immutable
     with_retries: bool = False
     """Whether to count the retries in lists of calls. An agent's lists are larger than all other columns."""
@@ -92,11 +93,10 @@ class ReadingConverter:
                 "checksum": pa.int32(),
                 "bytes": pa.int32(),  # equal for records with the same bytes
                 "is_dropped": pa.bool_(),  # a duplicate that the join has found, or an unmatched correction
-                **({"event_id": pa.string()} if self.is_recount else {}),
                 "named": pa.int16(),
                 "is_outcome": pa.bool_(),
                 "is_unpriced": pa.bool_(),
-                **({"findings": pa.int64()} if self.findings.guardrails else {}),
+                **dict.fromkeys(self.findings.columns, pa.int64()),
                 **({"retries": pa.int32()} if self.with_retries else {}),
                 **OUTCOME_COLUMNS,
                 **{column.name: pa.float64() for column in metrics},
@@ -112,8 +112,6 @@ class ReadingConverter:
         columns: tuple[str, ...] = _EVENT_COLUMNS + _CONDITION_COLUMNS if has_conditions else _EVENT_COLUMNS
         if self.findings.guardrails and not has_conditions:
             columns += GUARDRAIL_CONDITION_FIELDS
-        if self.is_recount:
-            columns += ("generation", "offset")
         if self.with_retries:
             columns += ("listed_calls",)
         kinds = () if events.unit else OUTCOME_KINDS
@@ -131,7 +129,7 @@ class ReadingConverter:
         for rows in records.query(query):
             columns = dict(zip(rows.column_names, rows.columns, strict=True))
             if with_findings:
-                columns["findings"] = self.findings.of_severe(rows, rows["severe_value"].to_numpy(zero_copy_only=False))
+                columns |= self.findings.of_severe(rows, rows["severe_value"].to_numpy(zero_copy_only=False))
             columns |= self._read_bills(rows)
             columns |= {
                 "version": rank_versions(rows["version"].to_numpy(zero_copy_only=False)),
@@ -147,17 +145,17 @@ class ReadingConverter:
         events = NamedEvents(rows)
         columns = {name: rows[name] for name in ("unit_id", "event_time", "copy", "event", "event_id")} | {
             "version": rank_versions(events.numbers(VERSION_MARKER)),
-            "position": read_positions(rows) if self.is_recount else np.zeros(len(rows), np.int64),
+            "position": read_positions(rows),
             "is_correctable": events.is_outcome & ~has_own_time(events.numbers),
             "checksum": _checksums(rows),
             "bytes": rows["checksum"].fill_null(0),
             "named": rows["variation"],
             "is_outcome": events.is_outcome,
             "is_unpriced": events.is_unpriced(),
-            **read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event), hash_ids),
+            **self._read_calls(events),
         }
         if self.findings.guardrails:
-            columns["findings"] = self.findings.of_events(events)
+            columns |= self.findings.of_events(events)
         if self.with_retries:
             columns["retries"] = pc.count_substring_regex(rows["listed_calls"].cast(pa.string()), _RETRIED_CALL)
         for column in self.sources[0].columns:
@@ -180,7 +178,11 @@ class ReadingConverter:
         """Return the `OUTCOME_COLUMNS` of rows from `readings.sql`, in which only bills name a request."""
         kind = pc.if_else(rows["user_request_id"].is_valid(), "outcome", None)
         events = NamedEvents(rows.append_column("kind", kind).append_column("variation", rows["named"]))
-        return read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event), hash_ids)
+        return self._read_calls(events)
+
+    def _read_calls(self, events: NamedEvents) -> dict[str, Any]:
+        preferences = outcome_preferences(self.contract, self.contract.call_event)
+        return read_outcome_columns(events, preferences, BillRule.of(self.contract.flag.bills), hash_ids)
 
     def _without_offline(self, readings: pa.Table) -> pa.Table:
         is_offline = is_during(self.offline, readings["time"].to_numpy())
@@ -204,8 +206,6 @@ class ReadingConverter:
             "copy": hash_rows(hashes, columns["copy"].to_numpy()).view(np.uint64),
             "named": named.map_to_integers(lambda name: numbers.get(name, len(self.variations)), np.int16),
         }
-        if self.is_recount:
-            columns["event_id"] = columns["event_id"].cast(pa.string())
         absent = {field.name: pa.nulls(len(time), field.type) for field in self.schema if field.name not in columns}
         readings = pa.RecordBatch.from_pydict(columns | absent, self.schema)
         return filter_batch(readings, units.contains(hashes))

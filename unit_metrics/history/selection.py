@@ -82,7 +82,7 @@ def open_present(
         query = TrafficQuery.of(reader.metadata, contract.flag_key, calendar.route_settings)
         counts = query.update(traffic, reader, since)
         survey = FlagSurvey(
-            counts, events={}, closed=(), attributes={}, part_calls=(), joins_by_trace=False, milder_checks={}
+            counts, events={}, closed=(), attributes={}, part_calls=(), joins_by_trace=False, milder_checks=frozenset()
         )
         yield reader, ExperimentHistory.of(survey, flag.snapshot, calendar, contract, covered)
 

@@ -11,7 +11,6 @@ import pyarrow as pa
 
 from contracts.durations import DAY, Instant
 from contracts.flags import Contract
-from contracts.metrics.findings import MIN_FINDING_SCORE
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.history.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
@@ -32,21 +31,15 @@ _FLAGLESS_EVENTS: Final = f"""
     GROUP BY ALL
 """  # noqa: S608 - our own constants
 
-_MILDER_CHECKS: Final = f"""
-    SELECT guardrail, [
-        count_if(severity = 'info'), count_if(value = 0),
-        count_if(value <> 0 AND abs(value) < {MIN_FINDING_SCORE}), count_if(abs(value) >= {MIN_FINDING_SCORE})
-    ]::BIGINT[]
+_MILDER_CHECKS: Final = """
+    SELECT DISTINCT guardrail
     FROM (
-        SELECT kind, guardrail, severity, source.value_of("values", 'value') AS value
-        FROM source.records
-        WHERE flag_key = ?
+        SELECT kind, guardrail, severity FROM source.records WHERE flag_key = ?
         UNION ALL
-        SELECT kind, guardrail, severity, "values"['value'] FROM unit_events
+        SELECT kind, guardrail, severity FROM unit_events
     )
     WHERE kind = 'guardrail' AND severity <> 'severe'
-    GROUP BY ALL
-"""  # noqa: S608 - our own constants
+"""
 
 
 class EventCounts(NamedTuple):
@@ -73,7 +66,7 @@ class _PartSurvey(NamedTuple):
     events: dict[EventName, EventCounts]
     closed: list[ClosedWindows]
     attributes: AttributeSketches
-    milder_checks: dict[str, list[int]]
+    milder_checks: list[str]
 
 
 @dataclass(frozen=True)
@@ -89,8 +82,8 @@ class FlagSurvey:
     """The number of calls in each part of the snapshot."""
     joins_by_trace: bool
     """Whether a metric reads a warehouse table of traces."""
-    milder_checks: Mapping[str, Sequence[int]]
-    """For each guardrail with events that are not severe, the counts of `MilderEvents`."""
+    milder_checks: frozenset[str]
+    """The guardrails with events that are not severe."""
 
     @classmethod
     def read(cls, reader: SnapshotReader, contract: Contract, named_settings: Iterable[str]) -> Self:
@@ -107,7 +100,7 @@ class FlagSurvey:
             attributes=classify_attributes(part.attributes for part in parts),
             part_calls=[int(part.traffic["calls"].to_numpy().sum()) for part in parts],
             joins_by_trace=any(table.traces_of for table in tables),
-            milder_checks=merge_all(part.milder_checks for part in parts),
+            milder_checks=frozenset(name for part in parts for name in part.milder_checks),
         )
 
     @property
@@ -146,10 +139,11 @@ def _survey_part(
 
     events = merge_all([{}, *event_counts])
     has_guardrails = any(kind == "guardrail" for kind, _ in events)
+    milder_checks = records.connection.execute(_MILDER_CHECKS, [flag_key]).fetchall() if has_guardrails else []
     return _PartSurvey(
         traffic=traffic_query.finish_part(call_counts, records),
         events=events,
-        milder_checks=dict(records.connection.execute(_MILDER_CHECKS, [flag_key]).fetchall()) if has_guardrails else {},
+        milder_checks=[name for (name,) in milder_checks],
         closed=[*_describe_closed_windows(flag_key, records)],
         attributes=sketch_attributes(flag_key, records) if with_attributes else {},
     )

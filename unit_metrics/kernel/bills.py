@@ -1,31 +1,27 @@
 """Decides which bills repeat a call that the service has reported itself.
 
-A *bill* is a call outcome without a flag that names its request, such as a gateway's log. It belongs to that request.
-It is the same call as one of the request's own outcomes if it has that outcome's tokens. So are the request's first or
-last bills, if their tokens add up to them. Other amounts stand in where the tokens cannot be compared:
+A *bill* is a call outcome from a second source, such as a gateway's log, that names its request. It belongs to that
+request. It repeats one of the request's own outcomes if it has that outcome's output tokens; gateways count cached
+input in their own ways. So do the request's first or last bills, if they add up to that outcome. If either side has no
+tokens, the cost stands in. Any other bill is a further call:
 
-- the cost, if either side has no tokens;
-- the output tokens, if the outcome has several calls, since an embedding may bypass the gateway;
-- the output tokens with the cost, since gateways count cached input in their own ways.
+    own outcome               bills                      the request costs
+    200 output tokens, 0.01   200 output tokens, 0.012   0.01
+    200 output tokens         200 output tokens, 0.012   0.012
+    200 output tokens, 0.01   50 output tokens, 0.50     0.51
 
-Any other bill is a further call:
-
-    own outcome          bills                  the request costs
-    1,200 tokens, 0.01   1,200 tokens, 0.012    0.01
-    1,200 tokens         1,200 tokens, 0.012    0.012
-    1,200 tokens, 0.01   300 tokens, 0.50       0.51
-
-That includes the bills of only some of an outcome's calls. The outcome has just their total, so a bill of 300 tokens
-looks the same whether or not it is a part of the 1,200.
+The last bill is *doubted*: it would look the same if it were a part of the 200 tokens. A flag's `bills` ends the doubt.
 """
 
-from typing import Final
+from enum import IntEnum
+from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.flag_files.fields import DEFAULT_CALL_EVENT
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT, BillMeaning
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats, find_hashes, hash_rows, latest_marked_row
+from unit_metrics.kernel.calls import Codes
 
 NO_CALL: Final = -1
 
@@ -33,6 +29,27 @@ _INPUT_TOKEN: Final = 2**24
 """More than the output tokens of any request."""
 _COST_UNIT: Final = 1e-12
 """Costs are added up as multiples of this amount, so that their sums are exact."""
+
+
+class BillRule(IntEnum):
+    """A flag's `bills`, as a column of its own call outcomes."""
+
+    UNDECLARED = 0
+    COPIES = 1
+    FURTHER_CALLS = 2
+
+    @classmethod
+    def of(cls, declared: BillMeaning | None) -> BillRule:
+        return cls[declared.upper()] if declared else cls.UNDECLARED
+
+
+class BillMatches(NamedTuple):
+    """Columns with an element for each call outcome."""
+
+    is_bill: Booleans
+    call: Integers
+    """For a bill, the row of the outcome that it repeats, or `NO_CALL`. Any other outcome has its own row."""
+    is_doubted: Booleans
 
 
 def bill_names(*call_events: str) -> set[str]:
@@ -47,7 +64,7 @@ def pack_tokens(input_tokens: Floats, output_tokens: Floats) -> Floats:
 
 
 class BillMatcher:
-    """Finds the outcome that each bill repeats. Arrays have an element for each outcome, with or without a flag."""
+    """Finds the outcome that each bill repeats. Arrays have an element for each call outcome."""
 
     def __init__(self, request: Integers, time: Integers, is_bill: Booleans) -> None:
         """`request` is a hash of each outcome's request."""
@@ -56,27 +73,45 @@ class BillMatcher:
         self._is_bill = is_bill
         self._call = np.where(is_bill, NO_CALL, np.arange(len(request)))
 
-    def find_calls(self, tokens: Floats, cost: Floats, has_many_calls: Booleans) -> Integers:
-        """Return for each outcome with a flag its own row, and for each bill the row that it repeats, or `NO_CALL`."""
+    def match(self, tokens: Floats, cost: Floats, rule: Codes) -> BillMatches:
+        """Match the bills, given each outcome's usage and `BillRule`."""
         token_count, cost_count = _as_counts(tokens), _as_counts(cost / _COST_UNIT)
-        output = token_count % _INPUT_TOKEN
-        has_tokens, has_cost = token_count > 0, cost_count > 0
-        rounded_cost = hash_rows(cost.astype(np.float32).astype(np.float64))  # another program may have stored it so
+        self._match_amounts(token_count, cost_count, cost, may_be_repeated=rule != BillRule.FURTHER_CALLS)
+
+        has_usage: Booleans = (token_count > 0) | (cost_count > 0)
+        own = np.flatnonzero(has_usage & ~self._is_bill)
+        precedence: list[Integers] = [self._time[own], -token_count[own], -cost_count[own], self._request[own]]
+        own = own[np.lexsort(precedence)]
+        requests, dearest = np.unique(self._request[own], return_index=True)
+        is_unmatched: Booleans = has_usage & np.equal(self._call, NO_CALL)
+        bills = np.flatnonzero(is_unmatched & np.isin(self._request, requests))
+        originals: Integers = own[dearest][requests.searchsorted(self._request[bills])]
+
+        is_copy: Booleans = rule[originals] == BillRule.COPIES
+        self._call[bills[is_copy]] = originals[is_copy]
+        is_doubted = np.zeros(len(tokens), bool)
+        is_doubted[bills] = rule[originals] == BillRule.UNDECLARED
+        return BillMatches(self._is_bill, self._call, is_doubted)
+
+    def _match_amounts(self, tokens: Integers, cost: Integers, exact_cost: Floats, may_be_repeated: Booleans) -> None:
+        """Match bills by all their tokens, by their cost, and by their output tokens alone."""
+        output = tokens % _INPUT_TOKEN
+        has_tokens, has_cost = tokens > 0, cost > 0
+        rounded_cost = hash_rows(exact_cost.astype(np.float32).astype(np.float64))  # as another program may store it
         bill_rows = np.flatnonzero(self._is_bill)
         order = np.zeros(len(tokens), np.int64)
-        order[bill_rows] = np.argsort(np.lexsort([each[bill_rows] for each in (cost_count, token_count, self._time)]))
+        by_time: Integers = np.lexsort([each[bill_rows] for each in (cost, tokens, self._time)])
+        order[bill_rows[by_time]] = np.arange(len(bill_rows))
 
         for key, amount, own, bills in (
-            (token_count, token_count, has_tokens, has_tokens),
-            (rounded_cost, cost_count, has_cost & ~has_tokens, has_cost),
-            (rounded_cost, cost_count, has_cost & has_tokens, has_cost & ~has_tokens),
-            (output, output, has_many_calls & (output > 0), has_tokens),
+            (tokens, tokens, has_tokens, has_tokens),
+            (rounded_cost, cost, has_cost & ~has_tokens, has_cost),
+            (rounded_cost, cost, has_cost & has_tokens, has_cost & ~has_tokens),
+            (output, output, output > 0, has_tokens),
         ):
-            self._match_singly(key, own, bills)
-            self._match_totals(amount, own, bills, order)
-            self._match_totals(amount, own, bills, -order)
-        self._match_singly(hash_rows(rounded_cost, output), has_cost & (output > 0), has_cost)
-        return self._call
+            self._match_singly(key, own & may_be_repeated, bills)
+            self._match_totals(amount, own & may_be_repeated, bills, order)
+            self._match_totals(amount, own & may_be_repeated, bills, -order)
 
     def _unmatched(self, own: Booleans, bills: Booleans) -> tuple[Integers, Integers]:
         """Return the rows of some outcomes with a flag that no bill repeats yet, and of some bills that repeat none."""

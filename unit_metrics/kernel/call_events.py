@@ -18,7 +18,7 @@ from contracts.wire.columns import EVENT, plain_schema
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import NEVER, hash_rows, is_set, min_by_group
-from unit_metrics.kernel.bills import bill_names
+from unit_metrics.kernel.bills import BillRule, bill_names
 from unit_metrics.kernel.call_outcomes import (
     MAX_DURATION,
     CallOutcomes,
@@ -69,7 +69,8 @@ class CallEvents(Attempts, CallOutcomes):
         """Return a row for each event with the `CALL_COLUMNS`. `call_event` replaces the flag's."""
         rows = read_event_rows(contract, events)
         named = NamedEvents(events)
-        columns = read_outcome_columns(named, outcome_preferences(contract, call_event or contract.call_event))
+        preferences = outcome_preferences(contract, call_event or contract.call_event)
+        columns = read_outcome_columns(named, preferences, BillRule.of(contract.flag.bills))
         has_flag = is_set(events["variation"].is_valid())
         columns["preference"] *= (rows.variation != ANY_VARIATION) | ~has_flag
         is_exposure = named.kinds.where("exposure".__eq__)

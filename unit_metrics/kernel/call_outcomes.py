@@ -19,7 +19,7 @@ from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.metrics.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_FIELD, TOKEN_FIELDS
 from contracts.wire.spellings import call_field
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, number_lookup
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, is_run_start, number_lookup
 from unit_metrics.kernel.arrays import (
     NEVER,
     Floats,
@@ -27,12 +27,21 @@ from unit_metrics.kernel.arrays import (
     hash_rows,
     hash_texts,
     is_set,
+    latest_marked_row,
     sum_by_group,
     unit_time_keys,
 )
-from unit_metrics.kernel.bills import NO_CALL, BillMatcher, bill_names, pack_tokens, without_repeats
+from unit_metrics.kernel.bills import (
+    NO_CALL,
+    BillMatcher,
+    BillMatches,
+    BillRule,
+    bill_names,
+    pack_tokens,
+    without_repeats,
+)
 from unit_metrics.kernel.calls import NO_KEY, PART_BITS, Attempts, Codes, named_requests
-from unit_metrics.kernel.duplicates import HashTexts
+from unit_metrics.kernel.duplicates import HashTexts, find_repeated
 from unit_metrics.kernel.event_readings import NamedEvents, known_costs
 from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT, EventRows
 
@@ -76,30 +85,65 @@ class TimedOutcomes(EventRows):
     cost: Floats
     tokens: Floats
     """From `pack_tokens`."""
-    has_many_calls: Booleans
-    """Whether the cost and the tokens are the totals of several calls."""
+    bill_rule: Codes
+    """The `BillRule` of the outcome's flag."""
 
     @staticmethod
-    def of_outcomes(rows: EventRows, outcomes: pa.Table) -> TimedOutcomes:
+    def of_outcomes(rows: EventRows, outcomes: pa.Table, bill_rule: BillRule) -> TimedOutcomes:
         """Return a row for each outcome with the `TIMED_COLUMNS`, given its time, unit and variation."""
         names = DictionaryColumn.encode(outcomes["event"])
         call_id, is_from_client = hash_call_ids(outcomes["event_id"], names, np.ones(len(rows), bool))
         request_key = named_requests(hash_texts(outcomes["user_request_id"]))
-        latency, cost, calls, *tokens = (
+        latency, cost, *tokens = (
             number_lookup(outcomes["values"], field).fill_null(np.nan).to_numpy()
-            for field in (LATENCY_FIELD, COST_FIELD, "modelCalls", *TOKEN_FIELDS)
+            for field in (LATENCY_FIELD, COST_FIELD, *TOKEN_FIELDS)
         )
-        columns = call_id, is_from_client, request_key, latency, known_costs(cost), pack_tokens(*tokens), calls > 1
-        return TimedOutcomes(rows.time, rows.unit, rows.variation, *columns)
+        columns = call_id, is_from_client, request_key, latency, known_costs(cost), pack_tokens(*tokens)
+        return TimedOutcomes(rows.time, rows.unit, rows.variation, *columns, np.full(len(rows), bill_rule, np.int8))
 
     @property
     def is_bill(self) -> Booleans:
+        """Which outcomes name no flag. `match_bills` also finds bills among the others."""
         return np.equal(self.variation, ANY_VARIATION)
 
-    def find_calls(self, attempts: Attempts, attempt: Integers) -> Integers:
-        """Return a number that each outcome shares with the bills that repeat it, given each outcome's attempt row."""
+    @property
+    def source(self) -> Codes:
+        """A number that is equal for outcomes whose values add up."""
+        return np.zeros(len(self), np.int8)
+
+    @property
+    def may_be_bill(self) -> Booleans:
+        """Which outcomes name no flag, or may share their request with another outcome. Most services have none."""
+        has_usage: Booleans = (self.tokens > 0) | (self.cost > 0)
+        rows = np.flatnonzero(has_usage & (self.request_key != NO_KEY))
+        may_be_bill = self.is_bill
+        may_be_bill[rows[find_repeated(hash_rows(self.unit[rows], self.request_key[rows]))]] = True
+        return may_be_bill
+
+    def match_bills(self, attempts: Attempts, attempt: Integers) -> BillMatches:
+        """Find the bills and the outcomes that they repeat, given each outcome's attempt row.
+
+        A gateway may know the flag from the request's metadata. So an attempt's second outcome may be a bill too. If it
+        repeats nothing, it stays an ordinary outcome.
+        """
         request = hash_rows(attempts.unit[attempt], attempts.request_key[attempt])
-        return BillMatcher(request, self.time, self.is_bill).find_calls(self.tokens, self.cost, self.has_many_calls)
+        is_second = self._find_second_outcomes(attempt)
+        matcher = BillMatcher(request, self.time, self.is_bill | is_second)
+        is_bill, call, is_doubted = matcher.match(self.tokens, self.cost, self.bill_rule)
+        is_ordinary = is_second & (call == NO_CALL)
+        return BillMatches(is_bill & ~is_ordinary, np.where(is_ordinary, np.arange(len(self)), call), is_doubted)
+
+    def _find_second_outcomes(self, attempt: Integers) -> Booleans:
+        """Return the outcomes with a flag whose attempt has a client's outcome, or an earlier one with equal tokens."""
+        rows = np.flatnonzero(self.may_be_bill & ~self.is_bill)
+        owner = hash_rows(attempt, self.source.astype(np.int64))
+        is_second = np.zeros(len(self), bool)
+        for group, is_original in ((owner, self.is_from_client), (hash_rows(owner, self.tokens), self.tokens > 0)):
+            precedence: list[Any] = [self.cost, self.time, ~self.is_from_client, group]
+            order = rows[np.lexsort([key[rows] for key in precedence])]
+            is_first = is_run_start(group[order])
+            is_second[order] |= ~is_first & is_original[order][latest_marked_row(is_first)]
+        return is_second
 
     def find_attempts(self, attempts: Attempts) -> Integers:
         """Return the row of each outcome's attempt among those of one flag; -1 if it has none.
@@ -162,6 +206,10 @@ class CallOutcomes(TimedOutcomes):
     """The columns that add up."""
 
     @property
+    def source(self) -> Codes:
+        return self.preference
+
+    @property
     def has_usage(self) -> Booleans:
         return np.asarray(np.logical_or.reduce([~np.isnan(getattr(self, name)) for name in self.USAGE_COLUMNS]))
 
@@ -176,11 +224,11 @@ class CallOutcomes(TimedOutcomes):
         If a bill repeats a call, it only fills in usage that the call's outcome lacks or reports as 0. A bill never
         replaces an attempt's latency or faults. The faults in the bill of a side call are ignored.
         """
-        if not self.is_bill.any():
+        if not self.may_be_bill.any():
             return self
 
-        call = self.find_calls(attempts, attempt)
-        repeats = np.flatnonzero(self.is_bill & (call != NO_CALL))
+        is_bill, call, _ = self.match_bills(attempts, attempt)
+        repeats = np.flatnonzero(is_bill & (call != NO_CALL))
         settled = {}
         for name in self.USAGE_COLUMNS:
             values = getattr(self, name)
@@ -188,11 +236,12 @@ class CallOutcomes(TimedOutcomes):
             settled[name] = np.where(np.isnan(values) | ((values == 0) & (billed > 0)), billed, values)
             settled[name][repeats] = np.nan
 
-        is_side_call = (call == NO_CALL) & np.isin(attempt, attempt[self.has_usage & ~self.is_bill])
+        is_side_call = (call == NO_CALL) & np.isin(attempt, attempt[self.has_usage & ~is_bill])
         faults = np.where((self.faults > 0) & ~is_side_call, self.faults, np.nan)
-        faults = without_repeats(faults, self.is_bill, attempt)
-        latency = without_repeats(self.latency, self.is_bill, attempt)
-        return replace(self, **settled, latency=latency, faults=np.nan_to_num(faults).astype(np.int8))
+        faults = np.nan_to_num(without_repeats(faults, is_bill, attempt)).astype(np.int8)
+        latency = without_repeats(self.latency, is_bill, attempt)
+        variation = np.where(is_bill, ANY_VARIATION, self.variation)
+        return replace(self, **settled, variation=variation, latency=latency, faults=faults)
 
     def is_preferred(self, has_field: Booleans) -> Booleans:
         """Return the outcomes to read a field from: all bills, and the best rank among the outcomes with the field."""
@@ -221,7 +270,10 @@ def outcome_preferences(contract: Contract, call_event: str) -> dict[str, Outcom
 
 
 def read_outcome_columns(
-    events: NamedEvents, preferences: Mapping[str, OutcomePreference], hash_ids: HashTexts = hash_texts
+    events: NamedEvents,
+    preferences: Mapping[str, OutcomePreference],
+    bill_rule: BillRule | Codes,
+    hash_ids: HashTexts = hash_texts,
 ) -> dict[str, Any]:
     """Return the columns that `CallOutcomes` adds to `EventRows`, for events of any kind."""
     preference = events.names.map_to_integers(lambda name: preferences.get(name, OutcomePreference.OTHER_NAME), np.int8)
@@ -250,7 +302,7 @@ def read_outcome_columns(
         "latency": latency.copy(),  # a view would keep all fields in memory
         "cost": known_costs(cost),
         "tokens": pack_tokens(*map(events.numbers, TOKEN_FIELDS)),
-        "has_many_calls": calls > 1,
+        "bill_rule": np.full(len(preference), bill_rule, np.int8),
         "is_cached": calls == 0,
         "is_hedged": events.numbers("hedged") > 0,
     }

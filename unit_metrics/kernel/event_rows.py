@@ -49,14 +49,12 @@ class EventRows:
             **{name: np.concatenate([vars(part)[name] for part in (self, *others)]) for name in vars(self)}
         )
 
-    def by_unit(self) -> Self:
-        """Return the events in order of unit and time."""
-        return self.at(order_by_unit(self.unit, self.time))
-
-    def rows_by_unit(self, is_chosen: Booleans) -> Integers:
-        """Return the rows of some events in order of unit and time, so that their columns are copied only once."""
+    def by_unit(self, is_chosen: Booleans | None = None) -> Self:
+        """Return all events, or the chosen events, in order of unit and time."""
+        if is_chosen is None:
+            return self.at(order_by_unit(self.unit, self.time))
         rows = np.flatnonzero(is_chosen)
-        return rows[order_by_unit(self.unit[rows], self.time[rows])]
+        return self.at(rows[order_by_unit(self.unit[rows], self.time[rows])])
 
     def by_variation(self) -> Self:
         """Return the events in order of variation. Events of one variation keep their order."""

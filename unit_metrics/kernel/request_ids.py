@@ -14,7 +14,8 @@ A pause of under an hour is ignored if the attempts before and after it also sha
 """
 
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Self
+from enum import IntFlag
+from typing import Final, Self
 
 import numpy as np
 import pyarrow as pa
@@ -34,17 +35,24 @@ _RANDOM_ENDING: Final = r"([0-9a-fA-F]{4}-[0-9a-fA-F]{12}|[0-9A-Za-z]{16})$"
 """How a UUID ends, or an ID like `req_01J9ZQ4K8M3T7V2XW5`."""
 
 
-class IdForms(NamedTuple):
-    """What the text of each attempt's request ID says about its origin."""
+class IdForm(IntFlag):
+    """What a request's ID says about its origin."""
 
-    is_random: Booleans
-    is_unit_id: Booleans
+    RANDOM = 1
+    UNIT_ID = 2
+    """It equals the unit's ID."""
+    REUSED = 4
+    """A unit outside of the attempts at hand has it too."""
 
-    @classmethod
-    def of(cls, request_ids: pa.Array, unit_ids: pa.Array, assignment_unit: str | None) -> Self:
-        """Classify the IDs. An ID that equals the unit's ID is normal if the assignment unit is `request`."""
-        is_unit_id = is_set(pc.equal(request_ids, unit_ids)) & (assignment_unit != "request")
-        return cls(is_set(pc.match_substring_regex(request_ids, _RANDOM_ENDING)), is_unit_id)
+    def is_in(self, forms: Codes) -> Booleans:
+        return forms & self.value > 0
+
+
+def read_id_forms(request_ids: pa.Array, is_unit_id: Booleans, assignment_unit: str | None) -> Codes:
+    """Return the `IdForm` of each ID. An ID that equals the unit's ID is normal if the assignment unit is `request`."""
+    is_random = is_set(pc.match_substring_regex(request_ids.cast(pa.string()), _RANDOM_ENDING))
+    is_unit_id = is_unit_id & (assignment_unit != "request")
+    return (is_random * IdForm.RANDOM.value | is_unit_id * IdForm.UNIT_ID.value).astype(np.uint8)
 
 
 @dataclass(frozen=True)
@@ -57,11 +65,8 @@ class RequestDoubts:
     """The request keys with which a recount splits the contradicted requests."""
 
     @classmethod
-    def of(cls, attempts: Attempts, outcomes: TimedOutcomes, traces: Codes, forms: IdForms | None = None) -> Self:
-        """Check attempts and call outcomes without duplicates. `traces` has a hash of each attempt's trace, or 0.
-
-        Without `forms`, requests are only doubted, and none is split.
-        """
+    def of(cls, attempts: Attempts, outcomes: TimedOutcomes, traces: Codes, forms: Codes) -> Self:
+        """Check attempts and call outcomes without duplicates. `traces` has a hash of each attempt's trace, or 0."""
         doubts = cls(np.zeros(len(attempts), bool), attempts.request_key.copy())
         rows = find_shared_keys(attempts)
         if not len(rows):
@@ -74,7 +79,7 @@ class RequestDoubts:
 
         has_long_rest = gaps.in_same_key(gaps.is_long_rest)
         has_rest = gaps.in_same_key(gaps.is_rest)
-        is_reused = gaps.in_same_key(gaps.find_reused(attempts))
+        is_reused = gaps.in_same_key(gaps.find_reused(attempts) | (gaps.is_rest & IdForm.REUSED.is_in(forms[rows])))
         is_interrupted = has_long_rest | gaps.in_same_key(gaps.find_overtaken(attempts))
         is_conversation = has_rest & ~gaps.in_same_key(gaps.is_quick_step)
         # A trace without a request ID is split at its pauses anyway, once an answer is followed by a pause.
@@ -85,10 +90,9 @@ class RequestDoubts:
         is_pause = is_doubted & (gaps.is_pause | gaps.is_long_rest)
         pauses = np.flatnonzero(is_pause)
         doubts.is_doubted[rows[pauses[is_run_start(gaps.key[pauses])]]] = True
-        if forms is None:
-            return doubts
 
-        is_contradicted = is_reused | (is_interrupted & ~forms.is_random[rows]) | forms.is_unit_id[rows]
+        is_random, is_unit_id = (form.is_in(forms[rows]) for form in (IdForm.RANDOM, IdForm.UNIT_ID))
+        is_contradicted = is_reused | (is_interrupted & ~is_random) | is_unit_id
         is_split = is_doubted & (is_contradicted | ~has_request_id)
         part = np.cumsum(is_pause)[is_split]
         split = rows[is_split]

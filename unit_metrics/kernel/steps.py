@@ -39,17 +39,21 @@ class Steps:
     is_bill: Booleans
     call: Integers
     """A number that an outcome shares with the bills that repeat it."""
+    is_doubted: Booleans
+    """Whether the outcome counts as a further call, but may be a copy."""
 
     @classmethod
     def none(cls, count: int) -> Self:
         """Return the columns for outcomes of which none is a step."""
-        return cls(np.full(count, NO_STEP), np.zeros(count), np.zeros(count, bool), np.full(count, NO_CALL))
+        is_bill, is_doubted = np.zeros((2, count), bool)
+        return cls(np.full(count, NO_STEP), np.zeros(count), is_bill, np.full(count, NO_CALL), is_doubted)
 
     @classmethod
     def of(cls, exposures: Attempts, outcomes: TimedOutcomes) -> Self:
         """Find the steps, given exposures and call outcomes without duplicates."""
         steps = cls.none(len(outcomes))
-        units = np.append(exposures.unit[find_shared_keys(exposures)], outcomes.unit[outcomes.is_bill])
+        may_be_bill = outcomes.may_be_bill
+        units = np.append(exposures.unit[find_shared_keys(exposures)], outcomes.unit[may_be_bill])
         if not len(units):
             return steps
 
@@ -64,9 +68,9 @@ class Steps:
         groups = AttemptGroups.of(attempts, max_by_group(outcomes.latency[rows], attempt, len(attempts)))
         first = groups.first[attempt]
         is_step = first != groups.last[attempt]
-        if outcomes.is_bill.any():
-            steps.is_bill[rows] = outcomes.is_bill[rows]
-            steps.call[rows] = outcomes.at(rows).find_calls(attempts, attempt)
+        if may_be_bill.any():
+            matches = outcomes.at(rows).match_bills(attempts, attempt)
+            steps.is_bill[rows], steps.call[rows], steps.is_doubted[rows] = matches
             is_step |= np.isin(first, first[steps.is_bill[rows]])
         steps.request[rows] = np.where(is_step, first, NO_STEP)
         steps.delay[rows] = (attempts.time[attempt] - attempts.time[first]) / 1_000

@@ -2,7 +2,7 @@
 
 Both functions aggregate rows of `source.records` into a list of rows:
 
-    source.steps(records)                           the call outcomes that are steps; needs rows without duplicates
+    source.steps(records, bill_rule)                the call outcomes that are steps; needs rows without duplicates
     source.requests(records, version, call_event)   the requests, as that version of the flag file defines them
 
 A list must fit into memory. So each function first reduces the records to a few numbers each, a batch at a time.
@@ -22,6 +22,7 @@ from contracts.flags import Contract
 from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 from unit_metrics.kernel.call_outcomes import TIMED_COLUMNS, TimedOutcomes, has_any_fault
 from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, Attempts
@@ -73,7 +74,7 @@ def create_kernel_functions(connection: duckdb.DuckDBPyConnection, contracts: It
     _create_list_function(connection, "find_requests", _find_requests, _CALL_EVENT, _REQUEST)
 
     connection.execute(f"""
-        CREATE MACRO source.steps(record) AS find_steps(list(read_step_event({step_event}, [])));
+        CREATE MACRO source.steps(record, bill_rule) AS find_steps(list(read_step_event({step_event}, [bill_rule])));
         CREATE MACRO source.requests(record, version, call_event) AS
             find_requests(list(read_call_event({call_event}, [version, call_event])));
     """)
@@ -129,12 +130,12 @@ def _on_lists(compute: Callable[[pa.Table], pa.Table], result: pa.Schema) -> Cal
     return compute_lists
 
 
-def _read_step_events(events: pa.Table) -> dict[str, Any]:
+def _read_step_events(events: pa.Table, bill_rule: str) -> dict[str, Any]:
     unnumbered = np.zeros(len(events), np.int64)
     rows = EventRows(to_microseconds(events["event_time"]), unit=unnumbered, variation=unnumbered)
     is_outcome = DictionaryColumn.encode(events["kind"]).where("outcome".__eq__)
     attempts = Attempts.of_exposures(rows, events)
-    outcomes = TimedOutcomes.of_outcomes(rows, events)
+    outcomes = TimedOutcomes.of_outcomes(rows, events, BillRule[bill_rule])
 
     shared = {
         name: np.where(is_outcome, vars(outcomes)[name], vars(attempts)[name]) for name in ("call_id", "request_key")

@@ -11,6 +11,7 @@ from contracts.metrics.traits import doubts_free_calls, is_expected_per_request,
 from contracts.metrics.windows import MetricWindow
 from contracts.wire.markers import UNREADABLE_PREFIX
 from unit_metrics.kernel.aggregating import aggregate_sql, as_counted_sql
+from unit_metrics.kernel.bills import BillRule
 from unit_metrics.lake.conditions import conditions_sql, field_sql, in_entries, in_map, number_sql
 
 EventName = tuple[str, str]
@@ -100,6 +101,11 @@ class MetricGroup:
     def step_events(self) -> list[str]:
         """The names of the outcomes whose steps any of these metrics combines."""
         return sorted({column.metric.event for column in self.columns if column.metric.needs_requests})
+
+    @property
+    def bill_rule(self) -> str:
+        """The name of the flag's `BillRule`."""
+        return BillRule.of(next(filter(None, (column.metric.bills for column in self.columns)), None)).name
 
     @property
     def is_unpriced(self) -> str:

@@ -81,7 +81,7 @@ WITH flag_records AS NOT MATERIALIZED (FROM source.records WHERE flag_key = {{ f
 {% set has_steps = source.step_events and with_records and not source.unit %}
 {% if has_steps %}
 , steps AS MATERIALIZED (  -- the call outcomes of requests with several attempts or a bill
-{{ find_steps(flag_key, source.step_events) }}
+{{ find_steps(flag_key, source.step_events, source.bill_rule) }}
 )
 {% endif %}
 SELECT

@@ -1,13 +1,14 @@
 {# Gives a metric one reading per request. The kernel finds the steps: see kernel_functions.py. #}
 
 {# A query in which a row is a call outcome of a request with several attempts or a bill, with the columns of `Steps`. #}
-{% macro find_steps(flag_key, call_events) -%}
+{% macro find_steps(flag_key, call_events, bill_rule) -%}
 WITH bills AS MATERIALIZED (
   FROM source.bills WHERE event IN {{ call_events | texts }}
 ), units_with_steps AS (  -- most services have none
   SELECT unit_id FROM source.records
-  WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND coalesce(user_request_id, trace_id) IS NOT NULL
-  GROUP BY unit_id, hash(coalesce(user_request_id, trace_id)) HAVING count(*) > 1
+  WHERE flag_key = {{ flag_key | literal }} AND coalesce(user_request_id, trace_id) IS NOT NULL
+    AND (kind = 'exposure' OR kind = 'outcome' AND event IN {{ call_events | texts }})
+  GROUP BY unit_id, kind, hash(coalesce(user_request_id, trace_id)) HAVING count(*) > 1
   UNION SELECT unit_id FROM bills
 ), call_records AS MATERIALIZED (  -- their exposures and call outcomes
   FROM source.records
@@ -18,7 +19,7 @@ WITH bills AS MATERIALIZED (
   QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, copy ORDER BY {{ COPY_ORDER }})
   UNION ALL BY NAME FROM bills
 ), found AS (
-  SELECT unnest(source.steps(calls), recursive := true) FROM calls
+  SELECT unnest(source.steps(calls, {{ bill_rule | literal }}), recursive := true) FROM calls
 )
 FROM calls JOIN found USING (unit_id, copy)
 {%- endmacro %}

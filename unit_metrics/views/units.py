@@ -160,7 +160,7 @@ class _UnitView:
         own_sources = [source for source in sources if not source.unit]
         return EpochTask(
             calls=calls,
-            readings=ReadingConverter(self.versions[-1], own_sources, variations, (), events_since, is_recount=False),
+            readings=ReadingConverter(self.versions[-1], own_sources, variations, (), events_since),
             epochs=np.array([snapshot.epochs[contract.version] for contract in self.versions]),
             fact_window=snapshot.fact_window,
             longest_window=self._longest_window or snapshot.fact_window,

@@ -50,7 +50,10 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
     step = readout.next_steps[name]
 
     if kind_of(readout, name) == "trade_off":
-        return [*explain_trade_off(readout, name)]
+        beside_prices = (
+            reason.text for reason in readout.reasons if (reason.variation, reason.rule) == (name, "worse")
+        )
+        return [*explain_trade_off(readout, name), *filter(None, beside_prices)]
     is_harmless_canary = readout.compared_state != "ab" and "worse" not in codes
     if not is_harmless_canary and (step == "roll_back" or "lead" in codes):
         return [*_describe_metrics(rows), *objections]
@@ -107,13 +110,6 @@ def _describe_metrics(rows: Sequence[MetricRow], step: NextStep | None = None) -
         ):
             yield "Every guardrail metric is within its margin."
 
-    if explained_by_attrition := [row for row in rows if row.cause == "attrition" and row.verdict == "open"]:
-        metrics = _names_with_changes(explained_by_attrition)
-        yield (
-            f"One variation's units leave sooner, which may explain the result on {metrics}: "
-            "it does not hold when each unit has the same weight."
-        )
-
 
 def _describe_open_guardrails(rows: Sequence[MetricRow]) -> str:
     """Say which guardrails could still be worse, and which lack a verdict although their whole interval is better."""
@@ -132,13 +128,7 @@ def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], step: Nex
     has_ended = is_enough or step in {"keep_control", "remove_route"}
     difference = shown_difference(primary)
     # For these verdicts, another sentence gives the cause, and "no difference is shown" would mislead.
-    has_own_explanation = primary.verdict == "unfit" or primary.cause in {
-        "dominant",
-        "attrition",
-        "doubted_ids",
-        "outage",
-        "early_events",
-    }
+    has_own_explanation = primary.verdict == "unfit" or primary.second_reading or primary.cause == "early_events"
     if primary.verdict == "better":
         yield f"Better on {_names_with_changes(better)}."
     elif primary.verdict == "as_good" and difference == "worse":

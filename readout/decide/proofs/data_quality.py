@@ -25,12 +25,12 @@ from readout.decide.missing_data import MissingData, MissingKind
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.omissions import Omission, find_omissions, find_only_answer
 from readout.decide.optional_values import is_optional, response_rates
-from readout.decide.proofs.doubted_ids import describe_doubted_ids, id_objections
+from readout.decide.proofs.doubted_ids import describe_all_doubted_ids, id_objections
 from readout.decide.proofs.proof import Proof
-from readout.decide.rows import effect_row
+from readout.decide.questions import withholding_questions
 from readout.decide.silences import SilentSubgroup
 from readout.format import capitalize_first, join_names, moment, plain, shortlist
-from readout.observed import InfluentialUnit, MetricStats, SourceStop, metrics_by_role
+from readout.observed import MetricStats, SourceStop, metrics_by_role
 from readout.thresholds import MAX_LOST_SHARE, MAX_MISSING_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE
 from signals.lost_values import WatchedField
 
@@ -63,7 +63,7 @@ def prove_data_quality(assessment: CandidateAssessment) -> Proof:
     """Check that few records are missing, and that each deciding metric has values for the compared units."""
     is_internal = assessment.observed.phase == "internal"  # this state shows whether every metric receives values
     metrics = metrics_by_role(assessment.contract) if is_internal else assessment.deciding_metrics
-    doubts = [*id_objections(assessment)]
+    doubts = [*withholding_questions(assessment), *id_objections(assessment)]
     objections = [
         *doubts,
         *_relay_objections(assessment, metrics),
@@ -71,7 +71,8 @@ def prove_data_quality(assessment: CandidateAssessment) -> Proof:
         *_metric_objections(assessment, metrics),
     ]
     is_complete = not (_has_deleted_data(assessment) or assessment.observed.losses.is_lake_late)
-    remarks = ["" if doubts else describe_doubted_ids(assessment), _describe_equal_events(assessment)]
+    asks_about_ids = any(objection.rule == "ids" for objection in doubts)
+    remarks = ["" if asks_about_ids else describe_all_doubted_ids(assessment), _describe_equal_events(assessment)]
     remark = " ".join(filter(None, remarks))
     return Proof("evidence", _summarise(assessment, metrics), objections, is_complete, remark)
 
@@ -138,18 +139,6 @@ def describe_omissions(assessment: CandidateAssessment) -> Iterator[str]:
         answer = find_only_answer(metric, stats, verdict.comparison.pair, assessment.subgroup_context.sent_for_no)
         if answer is not None and not omissions and verdict.comparison.has_enough:
             yield str(_only_answer_objection(assessment, metric, answer))
-
-
-def describe_dominants(assessment: CandidateAssessment) -> Iterator[str]:
-    """Name each unit or customer that changes a metric's verdict, unless the metric already has an objection."""
-    for metric in metrics_by_role(assessment.contract):
-        dominant = assessment.verdicts[metric.name].dominant
-        if dominant is None:
-            continue
-        has_objection = metric in assessment.deciding_metrics and _verdict_objection(assessment, metric) is not None
-        if not has_objection:
-            objection = _influence_objection(assessment, metric, dominant)
-            yield str(replace(objection, metrics=[metric.name]))
 
 
 def describe_strays(assessment: CandidateAssessment) -> Iterator[str]:
@@ -314,7 +303,7 @@ def _describe_waiving(assessment: CandidateAssessment) -> str:
     return join_names(f"evidence dlq waive {selection} --why TEXT" for selection in selections)
 
 
-def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: C901, PLR0911 - one per cause
+def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: PLR0911 - one per cause
     """Return an objection if a metric's verdict was caused by a problem with its data, such as missing values."""
     verdict = assessment.verdicts[metric.name]
     coverage = assessment.stats.metrics[metric.name].coverage
@@ -326,11 +315,6 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             return assessment.objection(Cause.UNUSABLE_SOURCE, problem=coverage.problem)
         case "early_events":
             return assessment.objection(Cause.EARLY_EVENTS)
-        case "scale":
-            return assessment.objection(Cause.SCALE)
-        case "outage" if verdict.name == "open":
-            times = [f"{moment(since)} to {moment(until)}" for since, until in assessment.stats.outages]
-            return assessment.objection(Cause.RESTS_ON_OUTAGE, times=shortlist(times))
         case "lost_field":
             return assessment.objection(Cause.LOST_FIELD, since=coverage.gaps[-1][0], stops_rollout=True)
         case "no_values":
@@ -344,8 +328,6 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             return _missing_data_objection(assessment, metric, verdict.missing_data)
         case "stopped_source":
             return _silence_objection(assessment, verdict.silence, coverage.stop)
-        case "dominant" if verdict.dominant and verdict.name == "open" and assessment.observed.phase == "ab":
-            return _influence_objection(assessment, metric, verdict.dominant)
     return None
 
 
@@ -513,16 +495,6 @@ def _missing_data_objection(
         assigned=assessment.contract.unit or "assigned unit",
         stops_rollout=missing.pauses_release,
     )
-
-
-def _influence_objection(
-    assessment: CandidateAssessment, metric: Metric | RatioMetric, dominant: InfluentialUnit
-) -> ReleaseObjection:
-    """Return the objection that a metric's result rests on one unit or customer, with the effect on the others."""
-    others_verdict = assessment.judge_subgroup(metric, dominant.others, assessment.criteria(metric).level)
-    row = effect_row(metric, assessment.names.candidate, others_verdict)
-    whole = f"a variation's {dominant.whole}"
-    return assessment.objection(Cause.DOMINANT, dominant=dominant, share=dominant.share, whole=whole, row=row)
 
 
 def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:

@@ -2,8 +2,13 @@
 
 from collections.abc import Iterator
 
+from contracts.flag_files.fields import GuardrailRule
+from contracts.flags import Contract
+from contracts.metrics.findings import LOW_VALUE_QUESTION, low_value_answers
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.objections import Cause, ReleaseObjection
+from readout.decide.questions import objection_of
+from readout.decide.second_readings import Question
 from readout.format import plain, shortlist, unit_name
 from readout.observed import SevereFindings
 from readout.statistics import ANY_RATES, ConfidenceLevel, effect_of, mean_bounds, proportions_differ
@@ -20,6 +25,25 @@ def find_excess_findings(assessment: CandidateAssessment) -> Iterator[ReleaseObj
     if excesses:
         findings = min(excesses, key=lambda excess: (len(excess.guardrails), not excess.is_confirmed))
         yield assessment.objection(Cause.MORE_FINDINGS, counts=_describe(assessment, findings), stops_rollout=True)
+
+
+def ask_about_low_values(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Ask about each check whose low values would hold the candidate, if its severity decided what is a finding.
+
+    They would if the candidate has significantly more of them, or has more of them and a rule fires for a single one.
+    """
+    all_values = assessment.stats.low_values if assessment.is_comparable else ()
+    level = assessment.budget.calls(max(len(all_values), 1))
+    holding = (values for values in all_values if _is_excess(values, level) or _would_fire(assessment.contract, values))
+    for guardrail, values in {values.guardrails[0]: values for values in holding}.items():
+        question = Question(
+            "findings",
+            "with its low values as findings",
+            LOW_VALUE_QUESTION,
+            f"{low_value_answers(guardrail)}.",
+            seen=f"The check {guardrail} has events of several severities.",
+        )
+        yield objection_of(question, f"there are more: {_count_units(assessment, values)}")
 
 
 def summarise_findings(assessment: CandidateAssessment) -> str:
@@ -46,12 +70,25 @@ def _is_excess(findings: SevereFindings, level: ConfidenceLevel) -> bool:
     return effect_of(*mean_bounds(control_rate, candidate_rate, standard_errors)).absolute.low > 0
 
 
+def _would_fire(contract: Contract, values: SevereFindings) -> bool:
+    control, candidate = (sample.units_with_rows / max(sample.units, 1) for sample in values.units)
+    rules = (rule for rule in contract.rollback_rules.values() if isinstance(rule, GuardrailRule))
+    counting = (rule for rule in rules if values.is_confirmed or not rule.confirmed)
+    return candidate > control and any(
+        {*values.guardrails} <= {*(rule.guardrails or values.guardrails)} for rule in counting
+    )
+
+
 def _describe(assessment: CandidateAssessment, findings: SevereFindings) -> str:
-    control, candidate = findings.units
     kind = "Confirmed severe findings" if findings.is_confirmed else "Severe findings"
     guardrails = shortlist([*map(plain, findings.guardrails)])
+    return f"{kind} of {guardrails}: {_count_units(assessment, findings)}"
+
+
+def _count_units(assessment: CandidateAssessment, findings: SevereFindings) -> str:
+    control, candidate = findings.units
     unit = unit_name(assessment.contract.assignment_unit)
     return (
-        f"{kind} of {guardrails}: {candidate.units_with_rows:,} of {assessment.names.candidate}'s {candidate.units:,} "
+        f"{candidate.units_with_rows:,} of {assessment.names.candidate}'s {candidate.units:,} "
         f"{unit}, against {control.units_with_rows:,} of {control.units:,} in {assessment.names.control}"
     )

@@ -5,6 +5,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from contracts.flag_files.fields import FallbackRule
 from contracts.metrics.margins import Margin
 from contracts.text.formatting import amount, noun_for, share
 from readout.decide.assessment import CandidateAssessment
@@ -12,8 +13,9 @@ from readout.decide.comparison import ComparisonCriteria, compare, has_margin
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.answers import answer_objections, summarise_answers
 from readout.decide.proofs.proof import Proof, against_control, share_metric
+from readout.decide.questions import objection_of
 from readout.format import join_names, shortlist
-from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample
+from readout.observed import EMPTY_SAMPLE, FAILURE_RATE, FALLBACK_RATE, MetricSample
 from readout.statistics import single_mean_bounds
 from readout.thresholds import (
     DEAD_ROUTE_SHARE,
@@ -39,6 +41,7 @@ def prove_model_calls(assessment: CandidateAssessment) -> Proof:
         *_failure_objections(assessment),
         *answer_objections(assessment),
         *_route_objections(assessment),
+        *_handover_objections(assessment),
     ]
     objections = objections or [*_dilution_objections(assessment)]
     is_complete = _reports_calls(assessment)
@@ -55,7 +58,8 @@ def with_one_failure_rate(proofs: Sequence[Proof]) -> list[Proof]:
 
     def reword(objection: ReleaseObjection) -> ReleaseObjection:
         nonlocal wording
-        if objection.rule != "failures" and FAILURE_RATE not in objection.metrics:
+        is_about_failures = objection.rule == "failures" or FAILURE_RATE in objection.metrics
+        if not is_about_failures or objection.cause == Cause.QUESTION:
             return objection
         if not wording:
             wording = str(objection)
@@ -239,6 +243,22 @@ def _route_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
         yield assessment.objection(Cause.OTHER_ROUTE, variation=control, share=control_drift_share)
     elif calls.recent_own_route_share < MIN_OWN_ROUTE_SHARE and not _falls_back_lately(assessment):
         yield assessment.objection(Cause.OTHER_ROUTE_LATELY, own=calls.recent_own_route_share)
+
+
+def _handover_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Ask about the requests that end with another variation's model, if they would be too many fallbacks."""
+    rates = assessment.stats.calls.rates
+    with_handovers = rates.get("handover", EMPTY_SAMPLE)
+    thresholds = (rule.above for rule in assessment.contract.rollback_rules.values() if isinstance(rule, FallbackRule))
+    limit = min([*thresholds, 1 - MIN_OWN_ROUTE_SHARE])
+    if (
+        _lower_limit(assessment, with_handovers)
+        > limit
+        >= _lower_limit(assessment, rates.get("fallback", EMPTY_SAMPLE))
+    ):
+        rate = share(_share_or_zero(with_handovers))
+        question = assessment.second_readings.handover_question()
+        yield objection_of(question, f"{assessment.names.candidate}'s fallback rate is {rate}")
 
 
 def _replaced_route_objection(assessment: CandidateAssessment) -> ReleaseObjection:

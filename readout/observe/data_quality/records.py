@@ -13,7 +13,7 @@ from readout.dead_letter_result import Excuse
 from readout.format import day, join_names, label, moment, plain, shortlist
 from readout.observe.data_quality.late_lake import find_time_before_lake
 from readout.observe.data_quality.refused.counts import ANY_FAULT, LetterCount, MissingLetters
-from readout.observed import RecordLosses, StrayRecords, StrayUnits
+from readout.observed import RecordLosses, StrayRecords, StrayUnits, UnitlessRecords
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.population import ExperimentPopulation
@@ -188,11 +188,23 @@ def _sum_letters(letters: Sequence[LetterCount], population: ExperimentPopulatio
         strays_by_fault={
             name: [_sum_strays(groups, cohort) for groups in by_fault] for name, cohort in cohorts.items()
         },
+        unitless=_sum_unitless(letters),
         waived=records["waived"],
         excused={excuse: records[excuse] for excuse in get_args(Excuse) if records[excuse]},
         reasons=sorted({group.reason for group in compared if group.fault is None}),
         examples_without_flag=sorted({group.fault: group.example for group in compared if group.fault}.values()),
     )
+
+
+def _sum_unitless(letters: Sequence[LetterCount]) -> list[UnitlessRecords]:
+    by_event = defaultdict[str, list[LetterCount]](list)
+    for group in letters:
+        if group.standing == "unrelated" and group.fault is not None:
+            by_event[group.fault].append(group)
+    return [
+        UnitlessRecords(event, sum(group.records for group in groups), groups[0].example)
+        for event, groups in by_event.items()
+    ]
 
 
 def _sum_strays(strays: Sequence[LetterCount], cohort: Cohort) -> StrayRecords:

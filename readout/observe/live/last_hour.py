@@ -47,9 +47,7 @@ class LastHour:
         columns = {*CALL_COLUMNS, "segments", *exclusion_columns(self._contract)}
         needs_tables = any(_may_have_closed(manifest, since) for manifest in manifests)
         windows = {flag_key: self._contract.window_us} if needs_tables else {}
-        event_filter = EventFilter(
-            since, columns, [flag_key], windows, self._until, with_unit_events=True, with_backdated_findings=False
-        )
+        event_filter = EventFilter(since, columns, [flag_key], windows, self._until, with_unit_events=True)
         new_events = NewEvents(self._storage, event_filter, dict(self._positions))
 
         is_recent = self._events.time >= since

@@ -6,7 +6,7 @@ from functools import partial
 import numpy as np
 
 from readout.observe.metrics.samples import MetricSampler
-from readout.observed import SevereFindings
+from readout.observed import SamplePair, SevereFindings
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues
 from unit_metrics.entries.entries import UnitGroup
@@ -18,31 +18,51 @@ def sample_findings(cohort: Cohort) -> Iterator[SevereFindings]:
     bits = FindingBits.of(cohort.history)
     if not bits.guardrails:
         return
-    marks_of_units = [marks for side in cohort.summarise(_count_marks) for marks in side or ()]
-
-    for is_confirmed in (False, True):
-        all_masks = {name: bits.bit(name, is_confirmed=is_confirmed) for name in bits.guardrails}
-        masks = {name: mask for name, mask in all_masks.items() if any(marks & mask for marks in marks_of_units)}
-
+    for is_confirmed, masks in _find_masks(cohort, bits, "findings"):
         groups = {sum(set(masks.values())), *masks.values()} - {0}
         for group in sorted(groups, reverse=True):
             guardrails = [name for name, mask in masks.items() if mask & group]
-            units = MetricSampler(cohort, partial(_mark_units, mask=group)).pair()
-            per_request = MetricSampler(cohort, partial(_mark_per_request, mask=group)).pair()
-            yield SevereFindings(guardrails, is_confirmed, units, per_request)
+            yield SevereFindings(guardrails, is_confirmed, *_sample_marks(cohort, "findings", group))
 
 
-def _count_marks(group: UnitGroup) -> dict[int, int]:
-    """Return how many units have each combination of findings."""
-    marks, counts = np.unique(group["findings"], return_counts=True)
+def sample_low_values(cohort: Cohort) -> Iterator[SevereFindings]:
+    """Yield each doubted check's severe events that are too low for a finding, as if they were findings."""
+    bits = FindingBits.of(cohort.history)
+    if not bits.doubted:
+        return
+    for is_confirmed, masks in _find_masks(cohort, bits, "low_values"):
+        for name, mask in masks.items():
+            yield SevereFindings([name], is_confirmed, *_sample_marks(cohort, "low_values", mask))
+
+
+def _find_masks(cohort: Cohort, bits: FindingBits, column: str) -> Iterator[tuple[bool, dict[str, int]]]:
+    """Yield the bit of each guardrail that any unit has in a column: for all events, and then for confirmed events."""
+    marks_of_units = [marks for side in cohort.summarise(_count_marks, column) for marks in side or ()]
+    for is_confirmed in (False, True):
+        masks = {name: bits.bit(name, is_confirmed=is_confirmed) for name in bits.guardrails}
+        yield (
+            is_confirmed,
+            {name: mask for name, mask in masks.items() if any(marks & mask for marks in marks_of_units)},
+        )
+
+
+def _sample_marks(cohort: Cohort, column: str, mask: int) -> Iterator[SamplePair]:
+    """Yield `SevereFindings.units` and `per_request`."""
+    for read_values in (_mark_units, _mark_per_request):
+        yield MetricSampler(cohort, partial(read_values, column=column, mask=mask)).pair()
+
+
+def _count_marks(group: UnitGroup, column: str) -> dict[int, int]:
+    """Return how many units have each combination of bits."""
+    marks, counts = np.unique(group[column], return_counts=True)
     return dict(zip(marks.tolist(), counts.tolist(), strict=True))
 
 
-def _mark_units(group: UnitGroup, mask: int) -> GroupValues:
-    has_finding = group["findings"] & mask > 0
+def _mark_units(group: UnitGroup, column: str, mask: int) -> GroupValues:
+    has_finding = group[column] & mask > 0
     return GroupValues(is_due=np.ones(len(group), bool), has_rows=has_finding, total=has_finding.astype(float))
 
 
-def _mark_per_request(group: UnitGroup, mask: int) -> GroupValues:
-    marked = _mark_units(group, mask)
+def _mark_per_request(group: UnitGroup, column: str, mask: int) -> GroupValues:
+    marked = _mark_units(group, column, mask)
     return GroupValues(marked.is_due, marked.has_rows, marked.total / np.maximum(group["all_answers"], 1))

@@ -55,7 +55,7 @@ def observe_signals(
                 severity=signal.severity,
                 summary=signal.summary,
                 ended=None if signal.is_open(now) else to_second(to_datetime(signal.ended or 0)),
-                is_severe_issue=signal.kind == "severe_issue",
+                is_severe_issue=signal.is_severe_issue,
                 is_acknowledged=review is not None and review.acknowledgement is not None,
                 holds=holds,
                 rule=signal.rule,
@@ -74,9 +74,9 @@ def _holds_release(
     its end shows whether the acknowledgement has covered them all.
     """
     if review is None:
-        return signal.is_open(now)
+        return signal.is_open(now) and not signal.doubted_check  # the readout asks that question itself
 
-    is_open_issue = signal.kind == "severe_issue" and signal.is_open(now)
+    is_open_issue = signal.is_severe_issue and signal.is_open(now)
     if review.acknowledgement is not None and not is_open_issue:
         return False
     return signal.variation is None or had_current_route(reader, history, signal.variation, signal.time)

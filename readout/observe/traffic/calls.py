@@ -49,6 +49,7 @@ class _CallCounts(NamedTuple):
     retried_attempts: int
     requests: int
     guessed_requests: int
+    handovers: int
     answers_by_fault: dict[str, int]
 
 
@@ -80,6 +81,9 @@ def read_calls(
     }
     fallbacks = MetricSampler(cohort, fallback_requests, weights=EQUAL_WEIGHTS.of_units).pair()  # as the checks count
     rate_samples |= {"fallback": fallbacks.candidate, "control_fallback": fallbacks.control}
+    if any(side.handovers for side in counts):
+        with_handovers = MetricSampler(cohort, _fallbacks_and_handovers, weights=EQUAL_WEIGHTS.of_units).pair()
+        rate_samples |= {"handover": with_handovers.candidate, "control_handover": with_handovers.control}
     drifted = MetricSampler(cohort, _drifted_requests, weights=EQUAL_WEIGHTS.of_units).pair()
     rate_samples["control_drift"] = drifted.control
     unanswered = MetricSampler(cohort, _unanswered_requests)
@@ -114,11 +118,15 @@ def read_calls(
 
 
 def with_recounted_rates(stats: RequestStats, recount: Cohort) -> RequestStats:
-    """Add the shares of unanswered requests and of unusable answers in a recount."""
+    """Add the shares of unanswered requests and of unusable answers in a recount of doubted IDs."""
+
+    def with_recount(rate: MetricStats, values: ReadValues) -> MetricStats:
+        return replace(rate, second_readings={"doubted_ids": [MetricSampler(recount, values).pair()]})
+
     return replace(
         stats,
-        unanswered=replace(stats.unanswered, recount=MetricSampler(recount, _unanswered_requests).pair()),
-        unusable=replace(stats.unusable, recount=MetricSampler(recount, _unusable_answers).pair()),
+        unanswered=with_recount(stats.unanswered, _unanswered_requests),
+        unusable=with_recount(stats.unusable, _unusable_answers),
     )
 
 
@@ -168,9 +176,15 @@ def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
     return max(population.horizon.watermark - used.until, 0) // DAY if used else 0
 
 
+def _fallbacks_and_handovers(group: UnitGroup) -> GroupValues:
+    fallbacks = fallback_requests(group)
+    shares = fallbacks.total + requests_with(group, "handovers").total
+    return GroupValues(fallbacks.is_due, shares > 0, shares)
+
+
 def _count_calls(group: UnitGroup) -> _CallCounts:
     answers_by_fault = {fault: int(group[f"{fault}_answers"].sum()) for fault in ANSWER_FAULTS}
-    totals = {name: int(group[name].sum()) for name in ("attempts", "retried_attempts", "requests", "guessed_requests")}
+    totals = {name: int(group[name].sum()) for name in _CallCounts._fields if name != "answers_by_fault"}
     return _CallCounts(**totals, answers_by_fault=answers_by_fault)
 
 

@@ -12,10 +12,10 @@ from dask.task_spec import Task, TaskRef
 from distributed import Future, KilledWorker
 
 from contracts.errors import OutOfMemory, SettingsError
+from sinks.event_loop import EventLoopThread
 from unit_metrics.tasks.dask.connection import SchedulerConnection, WorkerLost
 from unit_metrics.tasks.dask.on_worker import VERSION, install_fix, pickle_result, run_task
 from unit_metrics.tasks.engine import Closable
-from unit_metrics.tasks.event_loop import EventLoopThread
 from unit_metrics.tasks.reader import PartTask
 
 

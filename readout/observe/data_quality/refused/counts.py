@@ -58,7 +58,10 @@ class LetterCount(NamedTuple):
     variation: str | None
     reason: str
     fault: str | None
-    """The reason, flag, wrong field and any unknown variation; None if the records are surely of the test's flag."""
+    """The reason, flag, wrong field and any unknown variation; None if the records are surely of the test's flag.
+
+    For unrelated records without a unit, it is their `UnitlessRecords.event`.
+    """
     why: str | None
     """The text of the waiver; None unless the letters are waived."""
     stray_entry: Instant | None

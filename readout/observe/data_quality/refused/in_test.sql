@@ -82,9 +82,16 @@ SELECT standing, coalesce(stated, met, variation) AS variation, reason, unit_id,
 FROM judged
 UNION ALL BY NAME
 -- A row is a rejected record that no figure reads, or that names neither the flag nor a unit of the test.
-SELECT if(is_unread, 'unread', 'unrelated') AS standing, reason, why, position
-FROM unresolved ANTI JOIN rejections USING (position)
-WHERE stage <> 'close' AND (names_flag OR is_in_spans)
+-- One without a unit may be a guest's, or a candidate's. Its `fault` is its name, until any record of that name is waived.
+SELECT if(is_unread, 'unread', 'unrelated') AS standing, reason, why, position,
+    if(lacks_unit AND time >= $first_candidate_call AND count(why) OVER (PARTITION BY lacks_unit, name) = 0, name, NULL) AS fault
+FROM (
+    -- A record's key stands in for a unit that it lacks, but may be the ID of a ticket.
+    SELECT *, flag_key IS NULL AND (unit_id IS NULL OR field = 'unitId') AS lacks_unit,
+        CASE kind WHEN 'outcome' THEN event WHEN 'guardrail' THEN '' END AS name
+    FROM unresolved ANTI JOIN rejections USING (position)
+    WHERE stage <> 'close' AND (names_flag OR is_in_spans)
+)
 UNION ALL BY NAME
 -- A row is an unjoined record whose exposure has not arrived since, or that follows the windows of its unit's exposures.
 SELECT variation, reason, unit_id, why, position,

@@ -1,17 +1,16 @@
 """Checks the IDs of calls and readings, and prepares these rows for a recount.
 
-Entries take each ID at its word, and only note which units have a doubted ID. If any unit has one, a readout reads the
-entries again, as a *recount*: different events with one `eventId` all count, and contradicted requests are
-split. A recount decides nothing by itself. It shows whether a verdict rests on these IDs.
+Entries take each ID at its word. The units with a doubted ID are then counted again: different events with one
+`eventId` all count, and contradicted requests are split. That shows whether a verdict rests on these IDs.
 
-Differing copies may also be corrections without a version. So a recount has two further scopes, `COPY_SCOPES`, in which
-each outcome counts once: as it was first published, and as it was last published. A correction whose original is
-uncertain is recounted as a copy of the nearest original. All scopes add the versions that may be `updates`.
+Differing copies may also be corrections without a version. So two further `ID_RECOUNTS` count each outcome once: as it
+was first published, and as it was last published. A correction whose original is uncertain is recounted as a copy of
+the nearest original. All three add the versions that may be `updates`.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, Literal, NamedTuple, Self, get_args
+from typing import Final, Literal, NamedTuple, Self, get_args
 
 import numpy as np
 import pyarrow as pa
@@ -22,7 +21,8 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.entries.call_counts import as_attempts, as_outcomes
-from unit_metrics.entries.chunks import as_copies, mark_duplicates
+from unit_metrics.entries.chunks import as_copies, has_unit, mark_duplicates, with_columns
+from unit_metrics.entries.entry_query import ID_RECOUNTS
 from unit_metrics.entries.reading_rows import UNMATCHED
 from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import OutcomePreference
@@ -31,12 +31,10 @@ from unit_metrics.kernel.event_ids import EventCopies
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, first_rows
-from unit_metrics.kernel.request_ids import IdForms, RequestDoubts
+from unit_metrics.kernel.request_ids import IdForm, RequestDoubts
 
 IdField = Literal["eventId", "userRequestId", "traceId", "version", "moved"]
 ID_FIELDS: Final[Sequence[IdField]] = get_args(IdField)
-
-COPY_SCOPES: Final = ("first copies", "last copies")
 
 _CALL_CONTENT: Final = ("variation", "marks", "routes", "request_key")
 _READING_CONTENT: Final = ("named", "preference", "faults")
@@ -79,25 +77,29 @@ class CheckedEvents:
             is_different[copies] = suspects.find_different()
         return cls(rows, is_duplicate, is_different)
 
+    def of_units(self, units: Integers) -> Self:
+        is_kept = has_unit(self.rows, units)
+        return type(self)(self.rows.filter(pa.array(is_kept)), self.is_duplicate[is_kept], self.is_different[is_kept])
+
     def count_once(self) -> pa.Table:
         """Return one row for each ID."""
         return self.rows.filter(pa.array(~self.is_duplicate)) if self.is_duplicate.any() else self.rows
 
     def recount(self) -> pa.Table:
-        """Return one row for each different event, with the column `is_restored`.
+        """Return one row for each different event, with the columns of `_mark_restored`.
 
         An ID that such events share cannot pair a call with its outcome, so their times do that.
         """
-        rows = self.rows.append_column("is_restored", pa.array(self.is_different))
+        rows = _mark_restored(self.rows, self.is_different)
         has_shared_id = np.zeros(len(rows), bool)
         has_shared_id[_find_copies(rows, self.is_different)] = True
         for name in {"call_id", "is_from_client"}.intersection(rows.column_names):
             values = rows[name].to_numpy()
-            rows = _with_column(rows, name, np.where(has_shared_id, np.zeros_like(values), values))
+            rows = with_columns(rows, **{name: np.where(has_shared_id, np.zeros_like(values), values)})
         return rows.filter(pa.array(~self.is_duplicate | self.is_different))
 
     def count_as_published(self) -> Iterator[pa.Table]:
-        """Yield one reading for each ID, for each of the `COPY_SCOPES`. `is_restored` marks where another copy counts.
+        """Yield one reading for each ID, as first and as last published. `is_restored` marks where another copy counts.
 
         That copy gets the time of the copy that it replaces, since a correction may be dated when it was published.
         """
@@ -120,10 +122,10 @@ class CheckedEvents:
         for rank in (published, -published):
             chosen = np.arange(len(self.rows))
             chosen[copies[starts_event]] = copies[first_rows(event, len(copies), rank)]
-            rows = _with_column(self.rows.take(chosen), "time", self.rows["time"].to_numpy())
+            rows = with_columns(self.rows.take(chosen), time=self.rows["time"].to_numpy())
             rows = _fill_unknown(rows, self.rows)
             is_restored = rows["bytes"].to_numpy() != self.rows["bytes"].to_numpy()
-            yield rows.append_column("is_restored", pa.array(is_restored)).filter(pa.array(~self.is_duplicate))
+            yield _mark_restored(rows, is_restored).filter(pa.array(~self.is_duplicate))
 
     @property
     def doubted_units(self) -> Integers:
@@ -140,7 +142,7 @@ class CheckedRequests(NamedTuple):
     """These two columns are as in `RequestDoubts`, but for each call."""
 
     @classmethod
-    def of(cls, calls: UnitEvents, readings: UnitEvents, assignment_unit: str | None) -> Self:
+    def of(cls, calls: UnitEvents, readings: UnitEvents) -> Self:
         checked = cls(calls, np.zeros(len(calls.rows), bool), calls["request_key"].copy())
         if not checked.split_keys.any():
             return checked
@@ -149,8 +151,7 @@ class CheckedRequests(NamedTuple):
         attempts = as_attempts(calls.without(~is_attempt))
         if len(find_shared_keys(attempts)):
             outcomes = as_outcomes(readings.without(np.equal(readings["preference"], OutcomePreference.NONE)))
-            forms = _read_id_forms(calls.table, calls.rows[is_attempt], assignment_unit)
-            doubts = RequestDoubts.of(attempts, outcomes, calls["trace"][is_attempt], forms)
+            doubts = RequestDoubts.of(attempts, outcomes, calls["trace"][is_attempt], calls["id_form"][is_attempt])
             checked.is_doubted[is_attempt] = doubts.is_doubted
             checked.split_keys[is_attempt] = doubts.split_keys
         return checked
@@ -160,7 +161,7 @@ class CheckedRequests(NamedTuple):
         table = self.calls.table
         keys = table["request_key"].to_numpy().copy()
         keys[self.calls.rows] = self.split_keys
-        return replace(self.calls, table=_with_column(table, "request_key", keys), _columns={})
+        return replace(self.calls, table=with_columns(table, request_key=keys), _columns={})
 
     @property
     def doubted_units(self) -> Integers:
@@ -168,29 +169,32 @@ class CheckedRequests(NamedTuple):
         return _as_integers(self.calls.table["unit"].take(self.calls.rows[self.is_doubted]))
 
 
-def recount_rows(calls: CheckedEvents, readings: CheckedEvents) -> Iterator[tuple[int, pa.Table, pa.Table]]:
-    """Yield the calls and the readings of a recount's scopes, after a bit mask of the scopes in which they count."""
+def recount_rows(
+    calls: CheckedEvents, readings: CheckedEvents, units: Integers
+) -> Iterator[tuple[Sequence[str], pa.Table, pa.Table]]:
+    """Yield the names of some `ID_RECOUNTS`, with the calls and the readings that these units have in them."""
+    keys = calls.rows["request_key"].to_numpy()
+    is_recounted = has_unit(calls.rows, units)
+    is_reused = np.isin(keys[is_recounted], keys[~is_recounted])
+    calls, readings = calls.of_units(units), readings.of_units(units)
+    forms = calls.rows["id_form"].to_numpy() | is_reused * np.uint8(IdForm.REUSED)
+    calls = replace(calls, rows=with_columns(calls.rows, id_form=forms))
+
     if not (calls.is_different.any() or readings.is_different.any()):
-        yield 0b111, calls.recount(), readings.recount()
+        yield ID_RECOUNTS, calls.recount(), readings.recount()
         return
 
-    yield 0b001, calls.recount(), readings.recount()
+    all_events, *copies = ID_RECOUNTS
+    yield [all_events], calls.recount(), readings.recount()
     counted_calls = replace(calls, is_different=np.zeros_like(calls.is_different)).recount()
-    first_copies, last_copies = readings.count_as_published()
-    yield 0b010, counted_calls, first_copies
-    yield 0b100, counted_calls, last_copies
+    for name, counted_readings in zip(copies, readings.count_as_published(), strict=True):
+        yield [name], counted_calls, counted_readings
 
 
 def with_updates(readings: pa.Table, updates: pa.Table) -> pa.Table:
     """Add the result of `select_updates` to the readings of a recount, and the column `is_update`."""
-    rows = pa.concat_tables([readings, updates.append_column("is_restored", pa.repeat(False, len(updates)))])  # noqa: FBT003 - a value
+    rows = pa.concat_tables([readings, _mark_restored(updates, np.zeros(len(updates), bool))])
     return rows.append_column("is_update", pa.array(np.arange(len(rows)) >= len(readings)))
-
-
-def mark_doubted_units(entering: FirstExposures, doubted_units: Integers) -> dict[str, Booleans]:
-    """Return the entries' column `needs_recount`, given the hashes of the units with a doubt."""
-    units = entering.calls.table["unit"].take(entering.calls.rows[entering.positions])
-    return {"needs_recount": np.isin(_as_integers(units), doubted_units)}
 
 
 def count_doubted_ids(
@@ -199,40 +203,38 @@ def count_doubted_ids(
     readings: UnitEvents,
     window: MetricWindow,
     grows_until: Instant,
-) -> dict[str, Any]:
-    """Return two columns of a recount's entries for each ID field: the doubts in the window, and an ID among them."""
+) -> pa.StructArray:
+    """Return for each entry and ID field the `count` of the doubts in the window, and the first event with a doubt.
 
-    def count(events: UnitEvents, is_doubted: Booleans, id_column: str) -> tuple[Integers, pa.ChunkedArray]:
+    Rows have no texts, so that event is described by its `time`, and the hash of its `event_id`.
+    """
+
+    def count(events: UnitEvents, is_doubted: Booleans) -> dict[str, Integers]:
         windows = EntryWindows(events, entering.unit, entering.time, grows_until)
         ranges = windows.ranges(window, -ALLOWED_EARLINESS).among(is_doubted)
-        ids = events.table[id_column].take(events.rows[is_doubted])
-        return ranges.stop - ranges.start, ids.take(pa.array(ranges.start, mask=ranges.sizes == 0))
+        first = {name: np.append(events[name][is_doubted], 0)[ranges.start] for name in ("time", "event_id")}
+        return {"count": ranges.stop - ranges.start, **first}
 
     calls = requests.calls
-    exposure_counts, exposure_ids = count(calls, calls["is_restored"], "event_id")
     is_unmatched = readings["version"] == UNMATCHED
-    outcome_counts, outcome_ids = count(readings, readings["is_restored"] & ~is_unmatched, "event_id")
+    exposures = count(calls, calls["is_restored"])
+    outcomes = count(readings, readings["is_restored"] & ~is_unmatched)
+    events = {name: np.where(exposures["count"], exposures[name], outcomes[name]) for name in exposures}
     has_request_id = calls["request_key"] & IS_REQUEST_ID > 0
     doubts = {
-        "eventId": (exposure_counts + outcome_counts, pc.coalesce(exposure_ids, outcome_ids)),
-        "userRequestId": count(calls, requests.is_doubted & has_request_id, "request_id"),
-        "traceId": count(calls, requests.is_doubted & ~has_request_id, "request_id"),
-        "version": count(readings, is_unmatched, "event_id"),
-        "moved": count(readings, readings["is_update"], "event_id"),
+        "eventId": events | {"count": exposures["count"] + outcomes["count"]},
+        "userRequestId": count(calls, requests.is_doubted & has_request_id),
+        "traceId": count(calls, requests.is_doubted & ~has_request_id),
+        "version": count(readings, is_unmatched),
+        "moved": count(readings, readings["is_update"]),
     }
-
-    columns: dict[str, Any] = {}
-    for field, (counts, ids) in doubts.items():
-        columns |= {f"doubts_{field}": counts, f"doubted_{field}": ids}
-    return columns
+    by_field = {field: pa.record_batch(columns).to_struct_array() for field, columns in doubts.items()}
+    return pa.record_batch(by_field).to_struct_array()
 
 
-def _read_id_forms(calls: pa.Table, rows: Integers, assignment_unit: str | None) -> IdForms | None:
-    """Return the forms of some calls' request IDs; None except in a recount, since only a recount reads the texts."""
-    if "request_id" not in calls.column_names:
-        return None
-    unit_ids = calls["assigned_id" if "assigned_id" in calls.column_names else "unit_id"]
-    return IdForms.of(calls["request_id"].take(rows), unit_ids.take(rows), assignment_unit)
+def _mark_restored(rows: pa.Table, is_restored: Booleans) -> pa.Table:
+    """Add the column `is_restored`, and `event_id`, which keeps the hash in `call_id`."""
+    return rows.append_column("is_restored", pa.array(is_restored)).append_column("event_id", rows["call_id"])
 
 
 def _find_copies(rows: pa.Table, is_marked: Booleans) -> Integers:
@@ -268,7 +270,3 @@ def _as_integers(column: pa.ChunkedArray) -> Integers:
     if values.dtype == np.float64:
         return np.where(np.isnan(values), np.nan, values).view(np.int64)
     return values.astype(np.int64)
-
-
-def _with_column(rows: pa.Table, name: str, values: Integers | Booleans) -> pa.Table:
-    return rows.set_column(rows.column_names.index(name), name, pa.array(values))

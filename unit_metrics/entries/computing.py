@@ -1,0 +1,184 @@
+"""Computes the entries of some units from all their calls and readings, and then their recounts. Pure.
+
+A *recount* gives the samples of a second reading: it counts the first scope under another assumption, such as that
+all bills are copies. Only the units that the assumption changes are computed again. They get further entries, which
+are only in the recount's scope. Each other unit's entry in the first scope joins that scope as it is.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.metrics.windows import MetricWindow
+from sinks.formats.arrays import Integers
+from unit_metrics.entries.call_counts import CallRoles, describe_calls
+from unit_metrics.entries.chunks import has_unit, with_columns
+from unit_metrics.entries.doubted_ids import (
+    CheckedEvents,
+    CheckedRequests,
+    count_doubted_ids,
+    recount_rows,
+    with_updates,
+)
+from unit_metrics.entries.entry_query import BILL_RECOUNT, EntryQuery
+from unit_metrics.entries.measuring import combine_steps, measure
+from unit_metrics.entries.reading_rows import ReadingConverter
+from unit_metrics.entries.updates import select_updates
+from unit_metrics.kernel.bills import BillRule
+from unit_metrics.kernel.calls import CallMark
+from unit_metrics.kernel.first_exposures import FirstExposures, count_members
+from unit_metrics.kernel.outages import OutageIntervals
+from unit_metrics.kernel.ranges import sort_by_unit
+from unit_metrics.kernel.spans import TimeSpan, is_during
+
+_SPANS: Final = pa.list_(pa.list_(pa.int64()))
+
+
+class _Count(NamedTuple):
+    """Some entries, and the hashes of the units with doubts."""
+
+    entries: pa.Table
+    with_doubted_requests: Integers
+    with_doubted_bills: Integers
+
+
+class _Recount(NamedTuple):
+    """The entries that replace those of some units, in some scopes."""
+
+    scopes: Sequence[str]
+    units: Integers
+    entries: pa.Table
+
+
+@dataclass(frozen=True)
+class EntryComputer:
+    """Computes the entries of a query."""
+
+    query: EntryQuery
+    readings: ReadingConverter
+    windows: Sequence[MetricWindow]
+    counted_routes: Sequence[tuple[int, MetricWindow]]
+    """The variation index and the metric window of each `ran_…` column, which says how often a route ran."""
+
+    def __call__(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
+        """Return the entries of some units, given all their rows."""
+        longest_window = self._window.maximum
+        checked_calls = CheckedEvents.of_calls(all_calls, longest_window)
+        corrected = self.readings.correct(all_readings, longest_window)
+        checked_readings = CheckedEvents.of_readings(corrected.rows, longest_window)
+        calls, readings = checked_calls.count_once(), checked_readings.count_once()
+        counted = self._count(calls, readings)
+        if not self.query.with_recounts:
+            return counted.entries
+
+        updates = readings[:0]
+        if corrected.redated:
+            metrics = self.readings.sources[0].columns
+            updates = select_updates(corrected.redated, calls, metrics, self.query.grows_until)
+        recounts = [
+            *self._recount_ids(checked_calls, checked_readings, updates, counted.with_doubted_requests),
+            *self._recount_bills(calls, readings, counted.with_doubted_bills),
+        ]
+        for scope, spans in self.query.outages.items():
+            recounts += self._recount_without(calls, readings, scope, spans)
+        return self._combine(counted.entries, recounts)
+
+    def _recount_ids(
+        self, calls: CheckedEvents, readings: CheckedEvents, updates: pa.Table, with_doubted_requests: Integers
+    ) -> Iterator[_Recount]:
+        units = np.concatenate([calls.doubted_units, readings.doubted_units, with_doubted_requests, _units(updates)])
+        if len(units):
+            for scopes, own_calls, own_readings in recount_rows(calls, readings, units):
+                count = self._count(_in_first_scope(own_calls), with_updates(own_readings, updates), overrules_ids=True)
+                yield _Recount(scopes, units, count.entries)
+
+    def _recount_bills(self, calls: pa.Table, readings: pa.Table, units: Integers) -> Iterator[_Recount]:
+        if len(units):
+            calls, readings = (rows.filter(has_unit(rows, units)) for rows in (calls, readings))
+            as_copies = with_columns(readings, bill_rule=np.full(len(readings), BillRule.COPIES, np.int8))
+            yield _Recount([BILL_RECOUNT], units, self._count(_in_first_scope(calls), as_copies).entries)
+
+    def _recount_without(
+        self, calls: pa.Table, readings: pa.Table, scope: str, spans: Sequence[TimeSpan]
+    ) -> Iterator[_Recount]:
+        """Leave out the calls of some times with their outcomes, and all other events of those times."""
+        units = np.concatenate([_units(rows)[is_during(spans, rows["time"].to_numpy())] for rows in (calls, readings)])
+        if len(units):
+            calls, readings = (rows.filter(has_unit(rows, units)) for rows in (calls, readings))
+            offline_marks = is_during(spans, calls["time"].to_numpy()) * np.uint16(CallMark.OFFLINE)
+            calls = with_columns(calls, marks=calls["marks"].to_numpy() | offline_marks)
+            readings = readings.filter(~is_during(spans, readings["time"].to_numpy()))
+            yield _Recount([scope], units, self._count(_in_first_scope(calls), readings).entries)
+
+    def _combine(self, entries: pa.Table, recounts: Sequence[_Recount]) -> pa.Table:
+        """Return all entries, with the bits of the recounts after those of the other scopes."""
+        bits = {scope: 1 << bit for bit, scope in enumerate(self.query.recounts, len(self.query.scopes))}
+        scopes = entries["scopes"].to_numpy().astype(np.int64)
+        scopes |= (scopes & 1) * sum(bits.values())
+
+        further = []
+        for recount in recounts:
+            own_bits = sum(bits[scope] for scope in recount.scopes)
+            scopes[has_unit(entries, recount.units)] &= ~own_bits
+            further.append(with_columns(recount.entries, scopes=np.full(len(recount.entries), own_bits)))
+        return pa.concat_tables([with_columns(entries, scopes=scopes), *further], promote_options="default")
+
+    @property
+    def _window(self) -> MetricWindow:
+        """The metric window that covers all others."""
+        return MetricWindow(max(each.minimum for each in self.windows), max(each.maximum for each in self.windows))
+
+    def _count(self, counted_calls: pa.Table, counted_readings: pa.Table, *, overrules_ids: bool = False) -> _Count:
+        """Compute entries from rows without duplicates. With `overrules_ids`, they get the column `doubts`."""
+        query = self.query
+        contract = self.readings.contract
+        calls, readings = sort_by_unit(counted_calls, counted_readings)
+        is_offline = CallMark.OFFLINE.is_in(calls["marks"])
+        aftermaths = OutageIntervals.of(calls.unit, calls["time"], is_offline)
+        calls = calls.without(is_offline)
+        readings = readings.without(aftermaths.contain(readings.unit, readings["time"]))
+        requests = CheckedRequests.of(calls, readings)
+        if overrules_ids:
+            calls = requests.split()
+
+        entering = FirstExposures.among(calls)
+        roles = CallRoles(contract, calls, readings)
+        columns = describe_calls(entering, roles, self.windows, self.counted_routes, query.grows_until)
+        if overrules_ids:
+            columns["doubts"] = count_doubted_ids(entering, requests, readings, self._window, query.grows_until)
+
+        sources = self.readings.sources
+        doubted_bills = np.empty(0, np.int64)
+        if roles.steps is not None:
+            doubted_bills = readings.rows[roles.steps.is_doubted]
+            readings = combine_steps(readings, roles.steps, sources[0])
+        deciding = {part.name for metric in contract.all_metrics if metric.role != "other" for part in metric.parts}
+        columns |= measure(
+            entering,
+            readings,
+            sources,
+            self._window.maximum,
+            grows_until=query.grows_until,
+            with_calls=query.with_ids,
+            deciding=deciding,
+        )
+
+        for number in range(len(query.ids)):
+            columns[f"has_id_{number}"] = np.isin(entering.unit, calls.unit[calls[f"id_{number}"] != 0])
+        if query.unit:
+            columns["members"] = count_members(entering)
+        if query.only:
+            spans = np.column_stack([aftermaths.since, aftermaths.until]).tolist()
+            columns["aftermaths"] = pa.array([spans] * len(entering.positions), _SPANS)
+        return _Count(pa.table(columns), requests.doubted_units, _units(readings.table)[doubted_bills])
+
+
+def _units(rows: pa.Table) -> Integers:
+    return np.asarray(rows["unit"].to_numpy()).view(np.int64)
+
+
+def _in_first_scope(calls: pa.Table) -> pa.Table:
+    return with_columns(calls, scopes=calls["scopes"].to_numpy() & 1)
