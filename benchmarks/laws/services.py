@@ -14,6 +14,7 @@ from typing import Any, Final, Literal, Self, get_args
 
 from ruamel.yaml import YAML
 
+from benchmarks.laws.ambiguities import AMBIGUITIES
 from benchmarks.laws.habits import DAY, HABITS, HOUR, MINUTE, MODELS, Call, FollowUp, Request
 from benchmarks.releases.scenario import time_of
 from benchmarks.releases.services import Event
@@ -70,6 +71,7 @@ class Service:
     """Of the candidate's events with an amount."""
     cost_sign: int = 1
     """Of the candidate's costs."""
+    ambiguity: str | None = None
 
     @classmethod
     def draw(cls, seed: int) -> Self:
@@ -90,6 +92,9 @@ class Service:
             metric = SHAPES[name] | {"window": "1h", "margin": "50%"}
             file["experiment"]["metrics"][name] = {key: value for key, value in metric.items() if value is not None}
         file["experiment"]["guardrailMetrics"] += self.shapes[:1]
+        if self.ambiguity and (guardrail := AMBIGUITIES[self.ambiguity].guardrail):
+            file["experiment"]["metrics"][self.ambiguity] = guardrail | {"window": "1h"}
+            file["experiment"]["guardrailMetrics"].append(self.ambiguity)
         return json.dumps(file, default=str)
 
     def events(self) -> list[Event]:
@@ -109,6 +114,8 @@ class Service:
             for name, change in HABITS.items():
                 if name in self.habits:
                     change(request, Random(f"{self.seed} {number} {index} {name}"))
+            if self.ambiguity:
+                AMBIGUITIES[self.ambiguity].change(request, variation, Random(f"{self.seed} {number} {index}"))
             if variation in self.outage_of and 2 * DAY < began < 4 * DAY:
                 request.end_unanswered("failed")
                 request.solved = False

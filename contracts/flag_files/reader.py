@@ -365,6 +365,8 @@ def _check_metric(
     yield from _check_field(metric, path) if metric.table is None else _check_columns(metric, path)
     yield from _check_kind(metric, path)
     yield from _check_default(metric, (*path, "default"))
+    if metric.values and metric.kind != "proportion":
+        yield (*path, "values"), "is only for kind: proportion; remove it"
     yield from _check_conditions(metric, path)
     yield from _check_minimum_window(metric, (*path, "minimumWindow"))
     if metric.after is not None and metric.after >= metric.window:

@@ -260,7 +260,8 @@ class FlagSample:
         calls = self._calls
         rows, attempts = calls.attempts()
         outcomes = CallOutcomes.select(calls, np.flatnonzero(calls.is_needed & ~calls.is_exposure))
-        doubts = RequestDoubts.of(attempts, outcomes, hash_texts(self.rows["trace_id"])[rows])
+        forms = np.zeros(len(rows), np.uint8)  # they matter only for splitting requests
+        doubts = RequestDoubts.of(attempts, outcomes, hash_texts(self.rows["trace_id"])[rows], forms)
         return sorted((self._exposures_by_row[row] for row in rows[doubts.is_doubted]), key=attrgetter("time"))
 
     @cached_property

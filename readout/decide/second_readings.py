@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from contracts.flags import Contract, Metric, RatioMetric
+from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.margins import Margin
 from contracts.metrics.traits import NEARLY_ALL_SHARE, reads_yes_or_no
@@ -21,6 +22,11 @@ from readout.decide.comparison import ComparisonCriteria, IntervalFinding, Metri
 from readout.format import capitalize_first, moment, shortlist
 from readout.observed import CandidateStats, DoubtedIds, MetricSample, MetricStats, ObservedRelease, SamplePair
 from readout.result import ReasonCode
+
+DIFFERING_COPIES_FIX: Final = (
+    "If so, publish them again with the outcome's timestamp and a higher evidence.version. If not, give each event its "
+    "own eventId, such as a UUID"
+)
 
 _MAX_SHOWN_LENGTH: Final = 60  # characters of an ID
 
@@ -186,12 +192,13 @@ class SecondReadings:
 
     def _as_ratings(self, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
         """Require the mean's confirmation if nearly all units say yes, as with stars. The share says nothing then."""
-        number, part = next((each for each in enumerate(metric.parts) if reads_yes_or_no(each[1])), (0, metric))
+        number, part = max(enumerate(metric.parts), key=lambda numbered: reads_yes_or_no(numbered[1]))
+        edit = "kind: mean and aggregate: mean" if aggregate_traits(part.aggregate).is_boolean else "kind: mean"
         question = Question(
             "unfit",
             "as the mean of its numbers",
             "Are these ratings?",
-            f"If so, set kind: mean in the metric {part.name}. If not, add values: counts.",
+            f"If so, set {edit} in the metric {part.name}. If not, add values: counts.",
             seen=f"The yes-or-no metric {part.name} gets numbers above 1, and each is a yes.",
         )
         control = stats.overall.control
@@ -235,8 +242,7 @@ class SecondReadings:
                 "ids",
                 "with the dropped events",
                 "Are they corrections?",
-                "If so, publish them again with the outcome's timestamp and a higher evidence.version. If not, give "
-                f"each event its own eventId, such as a UUID, and {self._restart}.",
+                f"{DIFFERING_COPIES_FIX}, and {self._restart}.",
                 seen=f"{seen}, so the readout lacks {count_of(doubted.count, 'event')}.",
             )
         if doubted.field == "moved":

@@ -72,4 +72,4 @@ def _read_ratings(
         for part, own in zip(metric.parts, values.parts or [values], strict=True)
     ]
     total, *denominator = (np.where(np.isnan(values.total), np.nan, total) for total in totals)
-    return GroupValues(values.is_due, values.has_rows, total, *denominator)
+    return GroupValues(values.is_due, values.has_rows, total, size=next(iter(denominator), None))

@@ -110,7 +110,9 @@ def test_a_cursor_outlives_its_connection(play):
     cursor = connect(play.root).cursor()
     gc.collect()
     call = f"source.requests(records, '{play.contract().version}', 'ai_model_call')"
-    [(requests, steps)] = cursor.sql(f"FROM source.records SELECT len({call}), len(source.steps(records))").fetchall()
+    [(requests, steps)] = cursor.sql(
+        f"FROM source.records SELECT len({call}), len(source.steps(records, 'UNDECLARED'))"
+    ).fetchall()
     assert min(requests, steps) > 0
     assert all(cursor.sql(f"FROM {view} LIMIT 1").fetchall() for view in ("events", "facts", "comparison_route"))
 

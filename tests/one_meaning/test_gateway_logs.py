@@ -20,19 +20,20 @@ def usage(input_tokens, output_tokens, cost):
     return {"inputTokens": input_tokens, "outputTokens": output_tokens, "estimatedCost": cost}
 
 
-def play_requests(folder, requests, between_bills=0):
+def play_requests(folder, requests, between_bills=0, **flag):
     """Give each unit one request, from the models and outcomes of its attempts, and its bills. Export the tables.
 
-    An attempt whose outcome is None has failed.
+    An attempt whose outcome is None has failed. A bill with `flagKey` names the flag.
     """
-    play = Play(folder / "lake", metrics=METRICS, primaryMetric="paid", guardrailMetrics=[], rollbackWhen=RULES)
+    play = Play(folder / "lake", metrics=METRICS, primaryMetric="paid", guardrailMetrics=[], rollbackWhen=RULES, **flag)
     for number, (attempts, bills) in enumerate(requests):
         unit, start = f"u{number:02}", (number + 1) * MINUTE
         for step, (model, fields) in enumerate(attempts):
             ids = {"userRequestId": unit, "eventId": f"{unit}.{step}"}
             play.expose(start + 3 * step * SECOND, unit, "candidate", modelRoute=model, failed=fields is None, **ids)
             if fields is not None:
-                play.send("outcomes", start + (3 * step + 2) * SECOND, unit, "candidate", event=CALL, **ids, **fields)
+                own = ids | fields
+                play.send("outcomes", start + (3 * step + 2) * SECOND, unit, "candidate", event=CALL, **own)
         for step, fields in enumerate(bills):
             ids = {"userRequestId": unit, "eventId": f"bill{step}"}
             play.send("outcomes", start + 2 * SECOND + step * between_bills, unit, None, event=CALL, **ids, **fields)
@@ -62,9 +63,10 @@ COSTS = [
     ({"estimatedCost": 0.03}, [usage(1_000, 100, 0.01), usage(2_000, 200, 0.02)], 0.03),
     ({"estimatedCost": 0.04}, [usage(1_000, 100, 0.01), usage(2_000, 200, 0.02)], 0.07),
     (usage(1_000, 200, 0.01), [usage(400, 200, 0.01)], 0.01),
-    (usage(1_000, 200, 0.01), [usage(400, 200, 0.5)], 0.51),
+    (usage(1_000, 200, 0.01), [usage(400, 200, 0.0095)], 0.01),
+    (usage(1_000, 200, 0.01), [usage(400, 50, 0.5)], 0.51),
     (usage(1_000, 200, 0.01), [usage(400, 300, 0.01)], 0.02),
-    (usage(1_000, 200, 0.01), [usage(300, 200, 0.003)], 0.013),
+    (usage(1_000, 200, 0.01), [usage(300, 20, 0.003)], 0.013),
     (usage(1_020, 200, 0.011) | TWO_CALLS, [usage(1_000, 200, 0.01)], 0.011),
     (usage(1_020, 200, 0.011) | TWO_CALLS, [usage(50, 10, 0.002)], 0.013),
     (usage(3_000, 300, 0.03) | TWO_CALLS, [usage(1_000, 100, 0.01), usage(2_000, 200, 0.02)], 0.03),
@@ -73,15 +75,46 @@ COSTS = [
 ]
 
 
-def test_each_call_is_paid_once(tmp_path):
-    play, exported = play_requests(tmp_path, [([("gpt-4.1", own)], bills) for own, bills, _ in COSTS])
+def assert_costs(tmp_path, costs, **flag):
+    play, exported = play_requests(tmp_path, [([("gpt-4.1", own)], bills) for own, bills, _ in costs], **flag)
     answers = {"rules": requests_of_rules(play).cost.tolist(), "requests": column(exported, "requests", "cost")}
     with closing(connect(play.root, flag="route")) as lake:
         for name in ("cost", "spend"):
             answers[name] = column(exported, "unit_metrics", "value", f"metric = '{name}'")
             view = lake.sql(f"FROM units_route SELECT {name} WHERE variation = 'candidate' ORDER BY unit_id")
             answers[f"{name} in SQL"] = [value for (value,) in view.fetchall()]
-    assert answers == dict.fromkeys(answers, pytest.approx([cost for *_, cost in COSTS]))
+    assert answers == dict.fromkeys(answers, pytest.approx([cost for *_, cost in costs]))
+    calls = exported.ask("FROM model_calls SELECT sum(cost) WHERE unit_id LIKE 'u%' GROUP BY unit_id ORDER BY unit_id")
+    assert [cost for (cost,) in calls] == answers["requests"]
+
+
+def test_each_call_is_paid_once(tmp_path):
+    assert_costs(tmp_path, COSTS)
+
+
+FLAG = {"flagKey": "route", "variation": "candidate"}
+
+
+@pytest.mark.parametrize(
+    ("bills", "copy", "other_call", "other_call_with_flag"),
+    [(None, 0.01, 0.51, 0.51), ("copies", 0.01, 0.01, 0.01), ("further_calls", 0.022, 0.51, 0.51)],
+)
+def test_the_flag_file_says_whether_bills_are_copies(tmp_path, bills, copy, other_call, other_call_with_flag):
+    own, same, other = usage(1_000, 200, 0.01), usage(1_000, 200, 0.012), usage(400, 50, 0.5)
+    costs = [
+        (own | {"eventId": "u00.0.call"}, [other | FLAG], other_call_with_flag),
+        (own | {"eventId": "u01.0.call"}, [usage(400, 200, 0.012) | FLAG], copy),
+        (own, [same | FLAG], copy),
+        (own, [same], copy),
+        (own, [other], other_call),
+        ({}, [same, other], 0.512),
+    ]
+    assert_costs(tmp_path, costs, bills=bills)
+
+
+def test_two_attempts_with_equal_tokens_add_up(tmp_path):
+    play, exported = play_requests(tmp_path, [([("gpt-4.1", usage(1_000, 200, 0.01))] * 2, [])])
+    assert requests_of_rules(play).cost.tolist() == column(exported, "requests", "cost") == [0.02]
 
 
 def test_a_second_bill_moves_no_cost_out_of_the_metric_window(tmp_path):

@@ -223,7 +223,8 @@ def test_no_verdict_date_is_forecast_if_more_units_cannot_help():
 
 
 def test_a_win_that_depends_on_an_undeclared_split_stays_open():
-    observed = with_metric(in_state("ab", BETTER), "solved", declared=ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
+    without_units = {"undeclared_split": [ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE)]}
+    observed = with_metric(in_state("ab", BETTER), "solved", second_readings=without_units)
     assert row(readout(observed)).verdict == "open"
 
 

@@ -9,6 +9,7 @@ import pytest
 from contracts.durations import MINUTE
 from contracts.times import format_time
 from contracts.wire.markers import VERSION_MARKER
+from readout.decide.explain.pauses import pause_kind
 from tests.support.flag_services.splits import FLAGS
 from tests.support.readout.releases import SOLVED, Play, metric, row, said, status
 from tests.support.readout.slicing import PartitionedPlay, PicklingEngine, slice_finely
@@ -120,9 +121,11 @@ def test_dropped_events_that_change_no_verdict_are_reported_and_hold_nothing(tmp
     assert "rejected or lost. Different events have the same eventId, such as 'chatcmpl-1'" in evidence(result)
 
 
-def test_events_that_only_control_lost_are_not_called_harm(tmp_path):
+def test_events_that_only_control_lost_pause_a_test_until_they_are_explained(tmp_path):
     result = serve(started(tmp_path), control_ids=repeated_event_id).read()
-    assert (result.next_step, row(result, "cost").verdict) == ("pause", "unfit")
+    assert (result.next_step, row(result, "cost").verdict) == ("pause", "worse")
+    assert pause_kind(result) == "doubt"
+    assert "With the dropped events, the result is different: cost" in said(result)
 
 
 def test_harm_still_stops_a_release_with_doubted_ids(tmp_path):

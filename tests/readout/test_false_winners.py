@@ -4,7 +4,6 @@ import re
 
 import pytest
 
-from readout.show.metric_words import footnotes
 from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row, said
 from tests.support.readout.scenarios import better
 
@@ -15,6 +14,22 @@ HOUR = 60 * MINUTE
 
 def with_guardrail(root, definition):
     return Play(root, metrics={"solved": SOLVED, "extra": definition}, guardrailMetrics=["extra"])
+
+
+def with_refund_rate(root, margin):
+    metrics = {
+        "solved": SOLVED,
+        "revenue": metric("amount", "mean", "sum", "increase", event="bought"),
+        "refunds": metric("amount", "mean", "sum", "decrease", event="refund"),
+        "rate": {
+            "kind": "ratio",
+            "numerator": "refunds",
+            "denominator": "revenue",
+            "goal": "decrease",
+            "margin": margin,
+        },
+    }
+    return Play(root, metrics=metrics, guardrailMetrics=["rate"])
 
 
 def serve_winner(play, count=2_000):
@@ -40,7 +55,7 @@ def test_a_win_must_hold_without_an_outage_of_control(tmp_path, gain, days, fail
         play.call(day, unit, variation, 0 if fails else rate, ran={"failed": fails})
     result = play.read()
     assert result.proposal == proposal, said(result)
-    assert (f"had an outage: {at(1).day} " in said(result)) == (proposal == "continue")
+    assert (f"had an outage from {at(1).day} " in said(result)) == (proposal == "continue")
 
 
 @pytest.mark.nightly(except_for=["control-1-True"])
@@ -54,12 +69,15 @@ def test_the_cheap_requests_of_an_outage_decide_nothing(tmp_path, failing, price
         cost = 0.01 if fails else price if variation == "candidate" else 1
         play.call(day, unit, variation, 0.7, cost, ran={"failed": fails})
     result = play.read()
-    assert (row(result, "extra").verdict == "as_good") == is_good, said(result)
-    assert ("leave out control's outage" in " ".join(footnotes(result))) == is_good
+    assert row(result, "extra").verdict not in {"as_good", "better"}
+    assert ("Without the outages, the result is good: extra" in said(result)) == is_good
+
+    play.edit(states=[("ab", 0), ("offline", 1), ("ab", 2.3)])
+    assert (row(play.read(), "extra").verdict == "as_good") == is_good
 
 
-@pytest.mark.parametrize(("price", "verdict", "proposal"), [(3, "worse", "pause"), (1, "as_good", "expand")])
-def test_an_outage_of_control_excuses_no_harm_of_the_candidate(tmp_path, price, verdict, proposal):
+@pytest.mark.parametrize("price", [3, 1])
+def test_an_outage_of_control_excuses_no_harm_of_the_candidate(tmp_path, price):
     play = Play(tmp_path)
     for day, unit, variation in play.units(0, 14, 3_000):
         is_candidate = variation == "candidate"
@@ -67,7 +85,8 @@ def test_an_outage_of_control_excuses_no_harm_of_the_candidate(tmp_path, price, 
         cost = 0.01 if fails else price if 1 <= day < 4 else 1
         play.call(day, unit, variation, 0.6 + 0.2 * is_candidate, cost, ran={"failed": fails})
     result = play.read()
-    assert (row(result, "cost").verdict, result.proposal) == (verdict, proposal), said(result)
+    assert (row(result, "cost").verdict, result.proposal) == ("worse", "pause"), said(result)
+    assert "mark that time as offline" in said(result)
 
 
 @pytest.mark.parametrize(("amount", "verdict", "proposal"), [(1, "worse", "pause"), (10, "as_good", "expand")])
@@ -86,8 +105,8 @@ def test_an_outage_of_control_excuses_no_lost_revenue_of_returning_users(tmp_pat
     assert (row(result, "extra").verdict, result.proposal) == (verdict, proposal), said(result)
 
 
-@pytest.mark.parametrize(("control_price", "proposal"), [(0.3, "pause"), (1, "expand")])
-def test_an_outage_of_control_excuses_only_what_its_failures_explain(tmp_path, control_price, proposal):
+@pytest.mark.parametrize(("control_price", "proposal"), [(0.3, "pause"), (1, "continue")])
+def test_a_cost_that_an_outage_of_control_has_lowered_waits_for_a_person(tmp_path, control_price, proposal):
     play = Play(tmp_path)
     for day, unit, variation in play.units(0, 14, 3_000):
         is_candidate = variation == "candidate"
@@ -95,6 +114,18 @@ def test_an_outage_of_control_excuses_only_what_its_failures_explain(tmp_path, c
         fails = is_in_outage and play.rng.random() < 0.4
         cost = 0.01 if fails else control_price if is_in_outage else 1
         play.call(day, unit, variation, 0.6 + 0.2 * is_candidate, cost, ran={"failed": fails})
+    result = play.read()
+    assert result.proposal == proposal, said(result)
+    assert "Should that time be left out?" in said(result)
+
+
+@pytest.mark.parametrize(("peak_days", "proposal"), [(range(8), "expand"), (range(3), "continue")])
+def test_failures_that_begin_on_most_days_are_no_outage(tmp_path, peak_days, proposal):
+    play = Play(tmp_path, metrics={"solved": SOLVED}, guardrailMetrics=[])
+    for day, unit, variation in play.units(0, 8, 4_000):
+        is_peak = int(day) in peak_days and 0.4 <= day % 1 < 0.9
+        fails = variation == "control" and is_peak and play.rng.random() < 0.7
+        play.call(day, unit, variation, 0 if fails else 0.75, ran={"failed": fails})
     result = play.read()
     assert result.proposal == proposal, said(result)
 
@@ -188,13 +219,25 @@ def test_events_before_the_first_exposure_hold_a_verdict_if_they_may_hide_harm(
         ("last", "increase", (0, 0.5, 1, 1), False),
         ("all", "increase", (0, 1, 2, 3), False),
         ("last", "decrease", (0, 0, 1, 3), False),
+        ("each", "increase", (0, 1, 2, 3), False),
     ],
-    ids=["stars", "any star", "thumbs and stars", "thumb down", "half", "citations", "errors"],
+    ids=[
+        "stars",
+        "any star",
+        "thumbs and stars",
+        "thumb down",
+        "half",
+        "citations",
+        "errors",
+        "answers with a citation",
+    ],
 )
-def test_a_yes_or_no_metric_on_a_scale_gets_no_good_verdict(tmp_path, aggregate, goal, values, is_scale):
+def test_a_yes_or_no_metric_waits_if_the_mean_of_its_ratings_is_worse(tmp_path, aggregate, goal, values, is_scale):
     play = with_guardrail(tmp_path, metric("up", "proportion", aggregate, goal, event="feedback", margin=0.1))
     for number, day, unit, variation in serve_winner(play):
-        play.send("outcomes", day + MINUTE, unit, variation, event="feedback", up=values[number % 4])
+        value = values[number % 4]
+        is_lowered = is_scale and variation == "candidate" and value > 2
+        play.send("outcomes", day + MINUTE, unit, variation, event="feedback", up=value - 2 if is_lowered else value)
     result = play.read()
     assert (result.proposal, row(result, "extra").cause) == (
         ("continue", "scale") if is_scale else ("expand", "interval")
@@ -256,19 +299,7 @@ def test_a_single_refund_holds_no_winner(tmp_path, refunds, proposal):
 @pytest.mark.nightly(except_for=["1-expand"])
 @pytest.mark.parametrize(("factor", "proposal"), [(1, "expand"), (2, "continue")])
 def test_fewer_refunds_per_revenue_hold_no_winner_unless_they_are_larger(tmp_path, factor, proposal):
-    metrics = {
-        "solved": SOLVED,
-        "revenue": metric("amount", "mean", "sum", "increase", event="bought"),
-        "refunds": metric("amount", "mean", "sum", "decrease", event="refund"),
-        "rate": {
-            "kind": "ratio",
-            "numerator": "refunds",
-            "denominator": "revenue",
-            "goal": "decrease",
-            "margin": "10%",
-        },
-    }
-    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["rate"])
+    play = with_refund_rate(tmp_path, "10%")
     for number, day, unit, variation in serve_winner(play):
         play.send("outcomes", day + MINUTE, unit, variation, event="bought", amount=play.rng.uniform(20, 60))
         if number % 10 < (1 if variation == "candidate" else 3):
@@ -281,14 +312,7 @@ def test_fewer_refunds_per_revenue_hold_no_winner_unless_they_are_larger(tmp_pat
 @pytest.mark.nightly(except_for=["30%-expand"])
 @pytest.mark.parametrize(("margin", "proposal"), [("30%", "expand"), (0.04, "expand"), ("10%", "continue")])
 def test_fewer_refunds_per_revenue_may_be_larger_by_the_margin_of_the_ratio(tmp_path, margin, proposal):
-    rate = {"kind": "ratio", "numerator": "refunds", "denominator": "revenue", "goal": "decrease", "margin": margin}
-    metrics = {
-        "solved": SOLVED,
-        "revenue": metric("amount", "mean", "sum", "increase", event="bought"),
-        "refunds": metric("amount", "mean", "sum", "decrease", event="refund"),
-        "rate": rate,
-    }
-    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["rate"])
+    play = with_refund_rate(tmp_path, margin)
     for number, day, unit, variation in serve_winner(play):
         play.send("outcomes", day + MINUTE, unit, variation, event="bought", amount=play.rng.uniform(20, 60))
         if number % 10 < (1 if variation == "candidate" else 3):

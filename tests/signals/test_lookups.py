@@ -8,6 +8,7 @@ from signals.backtest import backtest_rule, read_history
 from signals.evaluation import unit_lookups, windows
 from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of
+from signals.store import SignalStore
 from tests.support.readout.releases import MINUTE, SOLVED, Play, at, said
 from tests.support.signals.evaluating import fired
 
@@ -32,7 +33,8 @@ FINDING = {"event": "review", "guardrail": "unsafe_answer", "value": True, "seve
         ([(90, "control"), (1, "candidate")], {"userRequestId": "request 90"}, ["control"]),
         ([(20, "control"), (1, "candidate")], {"userRequestId": "request 1"}, ["candidate"]),
         ([(20, "candidate"), (1, "control")], {"traceId": "trace 20"}, ["candidate"]),
-        ([(20, "candidate")], {"userRequestId": "unknown"}, ["candidate"]),
+        ([(20, "candidate")], {"userRequestId": "of another feature"}, []),
+        ([(0.001, "candidate")], {"userRequestId": "of another feature"}, []),
         ([], {}, []),
         ([(1, "candidate")], {"value": False}, []),
         ([(1, "candidate")], {"confirmed": None}, []),
@@ -87,40 +89,73 @@ def test_an_ambiguous_finding_holds_a_winner_without_a_rollback(tmp_path):
     assert "Telemetry is missing" not in str(result)
 
 
-@pytest.mark.parametrize("has_flag", [True, False])
-@pytest.mark.parametrize(
-    ("others", "value", "is_confirmed", "is_finding"),
-    [
-        (("info", 0.9), 0.2, True, True),
-        (("info", 0.9), 0.2, False, True),
-        (("info", 0.9), 0, True, True),
-        (("info", True), False, True, True),
-        (("info", 0), 0.3, True, True),
-        (("info", 0), 0.3, False, True),
-        (("info", 0.1), 0.3, True, True),
-        (("warning", 0.6), 0.2, True, True),
-        (("info", False), False, True, False),
-        (("warning", True), False, True, False),
-        (("severe", 0.1), 0.2, True, False),
-        pytest.param(("info", 0.02), False, True, False, id="a reviewer clears an answer"),
-        pytest.param(("info", 0.02), True, True, True, id="a reviewer confirms harm"),
-        pytest.param(("warning", 0.02), 0.03, False, False, id="a promoted check passes"),
-        pytest.param(("warning", 0.02), 0.7, False, True, id="a promoted check fails"),
-    ],
-)
-def test_the_severity_decides_if_it_varies(tmp_path, *, has_flag, others, value, is_confirmed, is_finding):
-    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": is_confirmed}})
+def test_a_finding_that_names_a_request_belongs_to_exposures_that_name_none(tmp_path):
+    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
+    play.expose(0.5, "ada", "candidate")
+    play.traffic(1 - HOUR, 1 + 2 * MINUTE, 20)
+    play.send("guardrails", 1, "ada", None, **FINDING, userRequestId="r1")
+    assert [signal.variation for signal in fired(play, 1 + 2 * MINUTE)] == ["candidate"]
+
+
+def play_check(root, earlier, value, *, decides=None, has_flag=True):
+    """Publish an earlier event of a check, and then a confirmed severe event."""
+    findings = decides and {"unsafe_answer": decides}
+    play = Play(root, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}}, findings=findings)
     play.traffic(1 - HOUR, 1 + 2 * MINUTE, 20)
     play.expose(1 - 40 * MINUTE, "ada", "candidate")
     named = has_flag and "candidate"
-    play.send("guardrails", 1 - 30 * MINUTE, "ada", named, **FINDING | {"severity": others[0], "value": others[1]})
+    play.send("guardrails", 1 - 30 * MINUTE, "ada", named, **FINDING | {"severity": earlier[0], "value": earlier[1]})
     play.work(close=False)
-    play.send("guardrails", 1, "ada", named, **FINDING | {"value": value, "confirmed": is_confirmed})
+    play.send("guardrails", 1, "ada", named, **FINDING | {"value": value})
+    return play
 
+
+@pytest.mark.parametrize("has_flag", [True, False])
+@pytest.mark.parametrize(
+    ("earlier", "value", "decides", "severities"),
+    [
+        (("info", 0.9), 0.2, None, ["warning"]),
+        (("info", 0.9), 0.2, "severity", ["severe"]),
+        (("info", 0.9), 0.2, "value", []),
+        (("info", True), False, None, ["warning"]),
+        (("info", True), False, "severity", ["severe"]),
+        (("warning", 0.02), 0.03, None, ["warning"]),
+        (("warning", 0.02), 0.5, None, ["severe"]),
+        (("info", 0.02), True, "value", ["severe"]),
+        (("severe", 0.1), 0.49, None, []),
+    ],
+)
+def test_a_low_value_is_a_finding_only_if_the_flag_file_says_so(
+    tmp_path, *, has_flag, earlier, value, decides, severities
+):
+    play = play_check(tmp_path, earlier, value, decides=decides, has_flag=has_flag)
     signals = fired(play, 1 + 2 * MINUTE)
-    assert len(signals) == is_finding
+    assert [signal.severity for signal in signals] == severities
     assert all(explain_signal(tmp_path, signal)["incidents"]["reports"] == 1 for signal in signals)
-    assert bool(observe(tmp_path, "route", at(play.now)).candidates["candidate"].findings) == is_finding
+
+    stats = observe(tmp_path, "route", at(play.now)).candidates["candidate"]
+    assert (bool(stats.findings), bool(stats.low_values)) == (severities == ["severe"], severities == ["warning"])
+    [detector] = detectors_of(play.contract())
+    past = read_history(tmp_path, [detector], play.contract().version, 0, to_microseconds(at(2)))
+    assert [signal["severity"] for signal in backtest_rule(detector, past)["fired"]] == severities
+
+
+def test_a_low_value_is_asked_about_once_and_hides_no_later_finding(tmp_path):
+    play = play_check(tmp_path, ("info", 0.9), 0.2)
+    [warning] = fired(play, 1 + 2 * MINUTE)
+    assert "add findings: {unsafe_answer: severity} to the flag" in warning.action.immediate
+    assert play.read(close=False).next_step == "continue"
+
+    play.send("guardrails", 1 + 5 * MINUTE, "ada", "candidate", **FINDING)
+    play.traffic(1 + 5 * MINUTE, 1 + 8 * MINUTE, 5)
+    assert [(signal.severity, signal.variation) for signal in fired(play, 1 + 8 * MINUTE)] == [("severe", "candidate")]
+
+    for hour in (1, 2):
+        play.send("guardrails", 1 + hour * HOUR, "ada", "candidate", **FINDING | {"severity": "info", "value": 0.9})
+        play.send("guardrails", 1 + hour * HOUR, "ada", "candidate", **FINDING | {"value": 0.1})
+        play.traffic(1 + hour * HOUR, 1 + hour * HOUR + 3 * MINUTE, 5)
+        assert all(signal.ended for signal in fired(play, 1 + hour * HOUR + 3 * MINUTE))
+    assert len(SignalStore(play.storage).all()) == 2
 
 
 RULES = {
@@ -180,7 +215,8 @@ def test_a_counter_of_all_events_as_their_version_starts_no_search(tmp_path, mon
     [
         pytest.param((0.4, 2), (1, 2), False, id="control's bills are lost"),
         pytest.param((0.4, 2), (1, 4), True, id="dearer, and control's bills are lost"),
-        pytest.param((0.1, 2), (0.96, 2), True, id="a paid tool that control rarely needs"),
+        pytest.param((0.2, 2), (1, 2), False, id="most of control's bills are lost"),
+        pytest.param((0.1, 2, 0), (0.96, 2), True, id="a paid tool that control rarely needs, with missing: 0"),
         pytest.param((0.2, 2), (0.6, 2), True, id="three times as many refunds"),
     ],
 )
@@ -194,11 +230,11 @@ def test_a_rule_on_a_summed_expense_takes_zeros_for_real_unless_nearly_all_units
         "aggregate": "sum",
         "window": "24h",
         "goal": "decrease",
-    }
+    } | dict(zip(["missing"], control[2:], strict=False))
     rules = {"dear": {"metric": "spend", "worseBy": "20%"}}
     play = Play(tmp_path, metrics={"solved": SOLVED, "spend": spend}, guardrailMetrics=[], rollbackWhen=rules)
     for day, unit, variation in play.units(0, 6 * HOUR, 1_200):
-        share, amount = control if variation == "control" else candidate
+        share, amount, *_ = control if variation == "control" else candidate
         play.call(day, unit, variation)
         if play.rng.random() < share:
             play.send("outcomes", day, unit, variation, event="billed", spend=amount + play.rng.random() / 10)

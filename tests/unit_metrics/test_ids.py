@@ -8,7 +8,7 @@ from contracts.durations import DAY, SECOND
 from unit_metrics.kernel.call_outcomes import TimedOutcomes
 from unit_metrics.kernel.calls import IS_REQUEST_ID, Attempts, CallMark
 from unit_metrics.kernel.event_ids import EventCopies
-from unit_metrics.kernel.request_ids import IdForms, RequestDoubts
+from unit_metrics.kernel.request_ids import RequestDoubts, read_id_forms
 
 TRACE = 2
 UUID, UNIT_ID = "0b8f6c1e-52d4-4c57-9a0e-3f1d2c7b8a90", "7c9e6679-7425-40de-944b-e07fc1f90ae7"
@@ -44,11 +44,13 @@ def doubts_of(attempts, request_id="r1", assignment_unit="user"):
     shared["call_id"] = 100 + np.arange(len(time))
     numbers = dict.fromkeys(["cost", "tokens"], np.full(len(time), np.nan)) | {
         "latency": latency,
-        "has_many_calls": time < 0,
+        "bill_rule": np.zeros_like(time),
     }
     outcomes = TimedOutcomes(**shared, **numbers, is_from_client=np.ones(len(time), bool), request_key=keys)
     attempts = Attempts(**shared, arrival=time, request_key=keys, marks=marks, checksum=np.arange(len(time)))
-    forms = IdForms.of(pa.array([request_id] * len(time)), pa.array([UNIT_ID] * len(time)), assignment_unit)
+    forms = read_id_forms(
+        pa.array([request_id] * len(time)), np.full(len(time), request_id == UNIT_ID), assignment_unit
+    )
     return RequestDoubts.of(attempts, outcomes, traces, forms)
 
 

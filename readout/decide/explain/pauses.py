@@ -51,10 +51,12 @@ def kind_of(readout: BaseReadout, candidate: str) -> PauseKind | None:
 
     gain, prices = _gain_and_prices(readout, candidate)
     price_names = {row.name for row in prices} if gain else set()
+    reasons = _reasons(readout, candidate)
+    explained = price_names | {reason.metric for reason in reasons if reason.rule == "ids"}
     others = {
         reason.rule
-        for reason in _reasons(readout, candidate)
-        if not (reason.rule in {"worse", "segment", "recent"} and reason.metric in price_names)
+        for reason in reasons
+        if not (reason.rule in {"worse", "segment", "recent"} and reason.metric in explained)
     }
     if not others.issubset(_DOUBTS):
         return "harm"

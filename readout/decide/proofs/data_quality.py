@@ -328,7 +328,8 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             return _missing_data_objection(assessment, metric, verdict.missing_data)
         case "stopped_source":
             return _silence_objection(assessment, verdict.silence, coverage.stop)
-    return None
+        case _:
+            return None
 
 
 def _silence_objection(

@@ -36,7 +36,7 @@ def find_outages(population: ExperimentPopulation, candidate: str) -> list[TimeS
     calls = np.array([traffic.by_slot(of_variation) for of_variation in rows])
     failed = np.array([traffic.by_slot(of_variation & traffic.is_unanswered) for of_variation in rows])
 
-    outages = []
+    outages: list[TimeSpan] = []
     for own, other in ((0, 1), (1, 0)) if calls.any(axis=1).all() else ():
         slots = np.flatnonzero(calls[own])
         counts = np.array([failed[own], calls[own] - failed[own]])[:, slots]
