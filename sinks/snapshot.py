@@ -216,7 +216,7 @@ def with_newer_files(storage: Storage, snapshot: LakeSnapshot, longest_window: D
     Also raises the errors of `take_snapshot`.
     """
     listed = list_snapshot(storage, snapshot.flag, longest_window).during(snapshot.selection)
-    newer = locate_files(storage, _only_partitions(listed, _partitions_of(snapshot)))
+    newer = locate_files(storage, only_partitions(listed, _partitions_of(snapshot)))
     if newer.missing:
         raise missing_error(storage, newer.missing)
     if newer.generation != snapshot.generation or _retention_limits(newer) != _retention_limits(snapshot):
@@ -279,7 +279,7 @@ def group_partitions(snapshot: LakeSnapshot, min_rows: int) -> list[LakeSnapshot
     """
     partitions = _partitions_of(snapshot)
     count = max(min(snapshot.rows // min_rows, len(partitions)), 1)
-    return [_only_partitions(snapshot, partitions[first::count]) for first in range(count)]
+    return [only_partitions(snapshot, partitions[first::count]) for first in range(count)]
 
 
 def count_recent_rows(
@@ -361,7 +361,7 @@ def _retention_limits(snapshot: LakeSnapshot) -> list[tuple[int, int, int]]:
     return limits
 
 
-def _only_partitions(snapshot: LakeSnapshot, partitions: Collection[int]) -> LakeSnapshot:
+def only_partitions(snapshot: LakeSnapshot, partitions: Collection[int]) -> LakeSnapshot:
     return replace(
         snapshot,
         manifests=[manifest for manifest in snapshot.manifests if manifest.partition in partitions],

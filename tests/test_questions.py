@@ -110,7 +110,7 @@ def test_each_printed_answer_ends_the_hold(tmp_path, name):
 
 def test_marking_the_printed_time_as_offline_ends_the_question_about_an_outage(tmp_path):
     test = Test(tmp_path, Service("better", outage_of=("control",)))
-    test.file["experiment"]["metrics"]["cost"] |= {"aggregate": "sum", "missing": 0, "window": "1h", "margin": "15%"}
+    test.file["experiment"]["metrics"]["cost"] |= {"default": 0, "window": "1h", "margin": "15%"}
     test.use(test.file)
     held, _ = test.ask("Should that time be left out?")
     assert held.proposal != "expand"

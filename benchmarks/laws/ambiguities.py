@@ -21,7 +21,7 @@ class Ambiguity(NamedTuple):
 
 
 def _partial_bills(request: Request, variation: str, _: Random) -> None:
-    """The candidate is dearer, but a gateway logs a part of control's calls again."""
+    """Make the candidate dearer, and let a gateway log a part of each of control's calls again."""
     cost = request.answer.outcome.get("estimatedCost", 0)
     if cost and variation == "candidate":
         request.answer.outcome["estimatedCost"] = 1.8 * cost
@@ -47,20 +47,20 @@ def _stars(request: Request, variation: str, luck: Random) -> None:
 
 
 def _more_waits(request: Request, variation: str, luck: Random) -> None:
-    if request.user_number % 10 < (7 if variation == "candidate" else 2):
-        request.follow_ups.append(FollowUp("outcome", 9, {"event": "waited", "minutes": luck.uniform(5, 10)}))
+    if request.user_number % 20 < (12 if variation == "candidate" else 3):
+        request.follow_ups.append(FollowUp("outcome", 9, {"event": "waited", "minutes": luck.uniform(5, 15)}))
 
 
 def _tickets_without_a_unit(request: Request, variation: str, _: Random) -> None:
     ticket = {"event": "escalated", **dict.fromkeys(["flagKey", "variation"])}
     if request.user_number % 10 == 0:
         request.follow_ups.append(FollowUp("outcome", 9, ticket))
-    elif request.user_number % 10 == 5 and variation == "candidate":  # noqa: PLR2004 - another tenth
+    elif request.user_number % 10 == 5 and variation == "candidate":
         request.follow_ups.append(FollowUp("outcome", 9, ticket | {"unitId": None}))
 
 
 _LIKED: Final = {"event": "rated", "field": "liked", "kind": "proportion", "aggregate": "last", "goal": "increase"}
-_WAIT: Final = {"event": "waited", "field": "minutes", "kind": "quantile", "quantile": 0.6, "aggregate": "sum"}
+_WAIT: Final = {"event": "waited", "field": "minutes", "kind": "quantile", "quantile": 0.9, "aggregate": "sum"}
 _ESCALATED: Final = {"event": "escalated", "kind": "proportion", "aggregate": "happened", "goal": "decrease"}
 
 AMBIGUITIES: Final = {
@@ -68,6 +68,6 @@ AMBIGUITIES: Final = {
     "titles": Ambiguity("Is that model only a helper, as for a title?", _titles),
     "low_scores": Ambiguity("Are values under 0.5 findings?", _low_scores),
     "stars": Ambiguity("Are these ratings?", _stars, _LIKED | {"margin": "10%"}),
-    "waits": Ambiguity("Does no event mean 0?", _more_waits, _WAIT | {"goal": "decrease", "margin": "50%"}),
+    "waits": Ambiguity("Does no event mean 0?", _more_waits, _WAIT | {"goal": "decrease", "margin": "30%"}),
     "guests": Ambiguity("Are they guests'?", _tickets_without_a_unit, _ESCALATED | {"margin": 0.08}),
 }

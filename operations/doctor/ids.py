@@ -3,10 +3,10 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress
-from operator import or_
 from typing import Final
 
 import numpy as np
+import pyarrow as pa
 
 from contracts.text.formatting import count_of
 from contracts.text.one_line import shorten
@@ -23,6 +23,7 @@ from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
 from operations.doctor.units import MAX_SHOWN_ID_LENGTH, shared_id
 from unit_metrics.kernel.duplicates import hash_positions
 from unit_metrics.kernel.event_ids import EventCopies
+from unit_metrics.kernel.request_ids import IdForm, read_id_forms
 
 MIN_DOUBTED_SHARE: Final = 0.5
 """If IDs look unique, this share of the requests must be doubted. Fewer may be slow tools, or waits for approval."""
@@ -71,9 +72,11 @@ def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
     uses = {(_request_id(event), event.unit) for event in flag.exposures}
     unit_counts = Counter(request_id for request_id, _ in uses)
     doubted = flag.doubted_requests
-    is_reused = (unit_counts[_request_id(event)] > 1 for event in doubted)
-    is_unit_id = (_request_id(event) == event.unit and flag.contract.unit != "request" for event in doubted)
-    repeated = [*compress(doubted, map(or_, is_reused, is_unit_id))]
+    request_ids = pa.array([_request_id(event) for event in doubted], pa.string())
+    is_unit_id = np.array([_request_id(event) == event.unit for event in doubted], bool)
+    forms = read_id_forms(request_ids, is_unit_id, flag.contract.unit)
+    is_reused = np.array([unit_counts[_request_id(event)] > 1 for event in doubted], bool)
+    repeated = [*compress(doubted, is_reused | IdForm.UNIT_ID.is_in(forms))]
 
     request_count = len(flag.requests)
     is_repeated = SampleShare(len(repeated), request_count).is_substantial
@@ -85,7 +88,7 @@ def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
     example = suspects[0]
     field = "userRequestId" if example.request_id else "traceId"
     named = _name(_request_id(example), example)
-    if is_repeated or _are_most(flag, compress(doubted, ~forms.is_random)):
+    if is_repeated or _are_most(flag, compress(doubted, ~IdForm.RANDOM.is_in(forms))):
         detail = FindingDetail(f"{share.of('request', 'go')} on after a pause, {named}", example.position)
         yield DoctorFinding("reused_request_id", f"several requests of a unit seem to have the same {field}.", [detail])
     else:

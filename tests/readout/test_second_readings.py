@@ -18,7 +18,8 @@ ESCALATED = metric(None, "proportion", "happened", "decrease", event="escalated"
 
 def escalate(play, day, ticket, key):
     event = {"event": "escalated", "eventId": ticket, "timestamp": at(day).isoformat()}
-    play.lab.publish("outcomes", json.dumps(event).encode(), key=key)
+    play.lab.keys["outcomes", len(play.lab.logs["outcomes"])] = key
+    play.lab.publish("outcomes", json.dumps(event).encode())
     play.date_last("outcomes", day)
 
 

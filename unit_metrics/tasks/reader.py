@@ -10,7 +10,14 @@ import duckdb
 
 from contracts.errors import FilesReplaced
 from contracts.wire.markers import VERSION_MARKER
-from sinks.snapshot import LakeSnapshot, group_partitions, locate_files, manifests_of_unit, with_newer_files
+from sinks.snapshot import (
+    LakeSnapshot,
+    group_partitions,
+    locate_files,
+    manifests_of_unit,
+    only_partitions,
+    with_newer_files,
+)
 from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
 from unit_metrics.lake.connection import LakeSource, translated_errors
@@ -135,6 +142,12 @@ class SnapshotReader:
             if owners <= {manifest.partition for manifest in part.snapshot.manifests}:
                 return replace(self, parts=[part])
         return self.undivided
+
+    def for_partition(self, partition: int) -> Self:
+        """Return a reader that `reopen`s only a partition's files, unless its units may have had other partitions."""
+        if self.flag.snapshot.generation > 1:
+            return self
+        return replace(self, flag=replace(self.flag, snapshot=only_partitions(self.flag.snapshot, [partition])))
 
     def has_row_versions(self) -> bool:
         """Return whether any flagless event is a version of a database row, which may have moved to another unit."""

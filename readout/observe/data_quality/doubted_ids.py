@@ -14,6 +14,8 @@ from unit_metrics.entries.doubted_ids import ID_FIELDS, IdField
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.tasks.reader import SnapshotReader
 
+_ANY_PARTITION: Final = -1
+
 _IDS_OF_EVENT: Final = """
     -- Hashes of call outcomes' IDs are those of their attempts.
     SELECT unit_id, if($is_request, coalesce(user_request_id, trace_id), event_id)
@@ -36,6 +38,8 @@ class _Example(NamedTuple):
     unit: int
     time: Instant
     event_id: int
+    partition: int
+    """Of the unit's entry; `_ANY_PARTITION` for a customer, whose events are in several."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +69,8 @@ def read_doubted_ids(reader: SnapshotReader, recounts: Iterable[Cohort]) -> list
 def _look_up(reader: SnapshotReader, field: IdField, example: _Example) -> tuple[str, str]:
     """Return the unit's ID and the doubted ID of an event. This reads only the files that cover its time."""
     parameters = {"time": example.time, "unit": example.unit, "event_id": example.event_id}
+    if example.partition != _ANY_PARTITION:
+        reader = reader.for_partition(example.partition)
     with reader.reopen(TimeSelection([(example.time, example.time + 1)])) as of_time:
         rows = of_time.undivided.query(
             _IDS_OF_EVENT, parameters | {"is_request": field in {"userRequestId", "traceId"}}
@@ -76,6 +82,7 @@ def _look_up(reader: SnapshotReader, field: IdField, example: _Example) -> tuple
 def _count_doubts(group: UnitGroup) -> dict[IdField, _Doubts]:
     if "doubts" not in group.entries.columns:
         return {}
+    partitions = np.full(len(group), _ANY_PARTITION) if group.entries.layout.query.unit else group["partition"]
     doubts = {}
     for field, of_field in zip(ID_FIELDS, group["doubts"].flatten(), strict=True):
         counts, times, ids = (column.fill_null(0).to_numpy() for column in of_field.flatten())
@@ -83,7 +90,8 @@ def _count_doubts(group: UnitGroup) -> dict[IdField, _Doubts]:
         if len(rows):
             earliest = rows[group.entered_at[rows] == group.entered_at[rows[0]]]
             columns = (
-                column[earliest].tolist() for column in (group.entered_at, group["unit"], times, ids.view(np.uint64))
+                column[earliest].tolist()
+                for column in (group.entered_at, group["unit"], times, ids.view(np.uint64), partitions)
             )
             doubts[field] = _Doubts(int(counts.sum()), _Example(*min(zip(*columns, strict=True))))
     return doubts
