@@ -61,6 +61,7 @@ COMMAND_GROUPS: Final = {
         "signals ack": CommandEntry(".signals.cli", "acknowledge", "Acknowledge a severe issue that blocks a release."),
         "respond": CommandEntry(".respond", "respond", "Follow rollback signals: roll back, verify and notify."),
         "dlq": CommandEntry(".dlq.cli", "dlq_app", "List, show and replay dead letters."),
+        "correct": CommandEntry(".correct", "correct", "Repair wrong numbers in outcomes that were accepted."),
     },
 }
 COMMANDS: Final = {name: entry for group in COMMAND_GROUPS.values() for name, entry in group.items()}

@@ -15,7 +15,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import Instant, parse_duration
+from contracts.durations import DAY, MINUTE, Instant, parse_duration
 from contracts.errors import SettingsError
 
 MIN_TIME: Final = 946_684_800_000_000  # 2000-01-01T00:00:00Z: earlier times come from clocks that were never set
@@ -34,6 +34,8 @@ _TIME: Final = re.compile(
     r"([01][0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9])(?:[.,]([0-9]+))?)?"
     r" ?(?:[Zz]|[Uu][Tt][Cc]|([+-])([01][0-9]|2[0-3])(?::?([0-5][0-9]))?)(?:\[[^\[\]]*\])?"
 )
+
+_TIME_OF_DAY: Final = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?")
 
 _ARROW_SAFE_TIME: Final = (
     r"^2[01][0-9]{2}-((0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])|(0[13-9]|1[0-2])-(29|30)|(0[13578]|1[02])-31)[T ]"
@@ -69,6 +71,26 @@ def parse_time_or_age(text: str | None, now: Instant) -> Instant | None:
         except ValueError:
             continue
     raise SettingsError(f"{text[:80]!r} is not a time; write 2026-06-07T10:15:30Z, or an age such as 2h")
+
+
+def parse_time_range(since: str | None, until: str | None, now: Instant) -> tuple[Instant | None, Instant | None]:
+    """Return the times of --since and --until. Like `parse_time_or_age`, but also accept a time of day in UTC.
+
+    That means its last occurrence, and for `until` its first occurrence after `since`. So at 00:30, `23:50` to `00:40`
+    begins yesterday and ends today.
+    """
+
+    def parse(text: str | None, earliest: Instant) -> Instant | None:
+        match = _TIME_OF_DAY.fullmatch(text or "")
+        if match is None:
+            return parse_time_or_age(text, now)
+        hour, minute, second = map(int, match.groups("0"))
+        time_of_day = (hour * 60 + minute) * MINUTE + second * 1_000_000
+        return earliest + (time_of_day - earliest) % DAY
+
+    last_day = now - DAY + 1
+    start = parse(since, last_day)
+    return start, parse(until, last_day if start is None else start)
 
 
 def parse_times(texts: pa.StringArray) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.bool_]]:

@@ -73,7 +73,7 @@ class Folder(StrEnum):
     )
     RELAY = "relay", "never", "counts of the relay's dead letters"
     BUNDLES = "bundles", "cached", "on a bucket, copies of `contracts/`, `releases/` and `steps/` in one file each"
-    REPLAYS = "replays", "erased", "the history of replayed, dismissed and waived dead letters"
+    REPLAYS = "replays", "erased", "the history of replayed, dismissed and waived dead letters, and of corrections"
     IMPORTS = "imports", "erased", "the files, options and open questions of local imports"
     EXPORTS = "exports", "never", "the destination and the last sign of life of each export"
     FORGOTTEN = "forgotten", "never", "salted hashes of forgotten units"

@@ -16,6 +16,7 @@ from contracts.durations import Instant
 from contracts.errors import DamagedFile, EvidenceError
 from contracts.wire.positions import PositionBlock, PositionSet, parse_position
 from sinks.committing.manifest import Manifest
+from sinks.correction_ledger import CorrectionEntry, read_corrections
 from sinks.folders import Folder
 from sinks.storage import Storage
 from sinks.waivers import Waiver, read_waivers, waived_positions
@@ -60,6 +61,9 @@ class LedgerEntry(NamedTuple):
     action: LedgerAction
     letters: int
     changed: Mapping[str, Any]
+
+
+HistoryEntry = LedgerEntry | Waiver | CorrectionEntry
 
 
 class SentBatch(NamedTuple):
@@ -173,12 +177,12 @@ class ReplayLedger:
             ) from None
 
 
-def read_history(storage: Storage) -> list[LedgerEntry | Waiver]:
-    """Return the commands of the ledger and the waivers, oldest first. Raises DamagedFile."""
+def read_history(storage: Storage) -> list[HistoryEntry]:
+    """Return the commands of the ledger, the waivers and the corrections, oldest first. Raises DamagedFile."""
     ledger = ReplayLedger(storage)
     ledger.read_sent()
-    commands: list[LedgerEntry | Waiver] = [*ledger.entries]
-    return [*heapq.merge(commands, read_waivers(storage), key=lambda command: command.at)]
+    commands: list[HistoryEntry] = [*ledger.entries]
+    return [*heapq.merge(commands, read_waivers(storage), read_corrections(storage), key=lambda command: command.at)]
 
 
 def read_letter_statuses(storage: Storage) -> dict[LetterStatus, PositionSet]:

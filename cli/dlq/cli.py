@@ -21,7 +21,7 @@ from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import ContractBook
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
-from contracts.times import parse_time_or_age
+from contracts.times import parse_time_range
 from contracts.wire.positions import PositionSet
 from operations.dead_letters.corrections import OldValues, RecordCorrection
 from operations.dead_letters.reading import DeadLetterFilter, letter_kinds
@@ -66,7 +66,10 @@ Like = Annotated[
     ),
 ]
 Since = Annotated[
-    str | None, typer.Option(help="Only records rejected since this time: 2026-06-07T10:15:30Z, or an age such as 2h.")
+    str | None,
+    typer.Option(
+        help="Only records rejected since this time: 10:15 (UTC), 2026-06-07T10:15:30Z, or an age such as 2h."
+    ),
 ]
 Until = Annotated[str | None, typer.Option(help="Only records rejected before this time, written as for --since.")]
 
@@ -278,7 +281,7 @@ def waive(  # noqa: PLR0913, PLR0917
 
 @dlq_app.command("history")
 def history(as_json: JsonOption = False) -> None:
-    """List what was replayed, dismissed and waived, and which fields were corrected."""
+    """List what was replayed, dismissed, waived and corrected, and which fields were changed."""
     entries = read_history(open_storage(load().lake))
     table = output.history_table(entries) if entries else None
     _show(as_json, output.history_json(entries), table, "nothing was replayed or dismissed")
@@ -324,13 +327,11 @@ def _build_filter(  # noqa: PLR0913, PLR0917 - the options that select dead lett
         is_like_example = _load_adviser(settings).like(example)
         reasons = reasons or [example.reason]
 
-    now = Clock().now()
     return DeadLetterFilter(
         reasons or (),
         flags or (),
         at or (),
-        parse_time_or_age(since, now),
-        parse_time_or_age(until, now),
+        *parse_time_range(since, until, Clock().now()),
         fields=fields or (),
         is_like_example=is_like_example,
     )

@@ -1,6 +1,7 @@
 """Formats dead letters as tables and JSON: counts by group, a single letter, and the history of replays."""
 
 import base64
+import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -17,7 +18,8 @@ from contracts.times import format_time
 from contracts.wire.positions import Position, format_position
 from operations.dead_letters.corrections import OldValues
 from readout.format import with_visible_spaces
-from sinks.replay_ledger import LedgerEntry
+from sinks.correction_ledger import CorrectionEntry
+from sinks.replay_ledger import HistoryEntry
 from sinks.waivers import Waiver
 
 SHOWN_CHARACTERS: Final = 4_000
@@ -36,6 +38,8 @@ _ACTION_LABELS: Final[Mapping[str, str]] = {
     "restore": "listed again",
     "waive": "waived",
     "unwaive": "no longer waived",
+    "correct": "corrected",
+    "uncorrect": "restored",
 }
 _LISTED_LAST: Final = {"no_exposure": 1, "late": 2}  # the exposure may still arrive, and readouts count late records
 _REASON_WIDTH: Final = max(map(len, REASONS))  # characters
@@ -227,7 +231,7 @@ def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str
     return warnings
 
 
-def history_table(entries: Iterable[LedgerEntry | Waiver]) -> Table:
+def history_table(entries: Iterable[HistoryEntry]) -> Table:
     """Return a row for each command, with its time, action, number of dead letters, and corrections or reason."""
     table = Table.grid(padding=(0, 2, 0, 0))
     for entry in history_json(entries):
@@ -238,19 +242,47 @@ def history_table(entries: Iterable[LedgerEntry | Waiver]) -> Table:
         changes += [f"zone {changed['zone']}"] if "zone" in changed else []
         changes += [f"time {changed['shift']}"] if "shift" in changed else []
         details = entry.get("why") or ", ".join(changes)
+        if "options" in entry:
+            remark = "(interrupted)" if entry["interrupted"] else None
+            details = "  ".join(filter(None, (entry["why"], remark, shlex.join(entry["options"]))))
         table.add_row(time, _ACTION_LABELS[entry["action"]], f"{entry['letters']:,}", Text(safe_text(details)))
     return table
 
 
-def history_json(entries: Iterable[LedgerEntry | Waiver]) -> list[dict[str, Any]]:
+def history_json(entries: Iterable[HistoryEntry]) -> list[dict[str, Any]]:
     commands = []
     for entry in entries:
         fields = entry._asdict()
         if isinstance(entry, Waiver):
             action = "unwaive" if entry.is_undo else "waive"
             fields = {"action": action, "letters": len(entry.letters), "changed": {}, "why": entry.why or None}
+        elif isinstance(entry, CorrectionEntry):
+            fields = _correction_json(entry)
         commands.append(fields | {"at": format_time(entry.at) if entry.at else None})
     return commands
+
+
+def _correction_json(entry: CorrectionEntry) -> dict[str, Any]:
+    """Return a run of `evidence correct`, with the options that repeat it. `letters` counts its outcomes."""
+    command = entry.command
+    changed: dict[str, dict[str, str]] = {}
+    for change in command.changes:
+        number = "" if change.number is None else repr(change.number).removesuffix(".0")
+        changed.setdefault(change.action, {})[change.field] = number
+
+    options = []
+    for name, criterion in (command.selection | changed).items():
+        values = [f"{key}={value}" for key, value in criterion.items()] if isinstance(criterion, dict) else criterion
+        for value in [values.replace(".000000Z", "Z")] if isinstance(values, str) else values:
+            options += ["--attribute" if name == "where" else f"--{name}", value]
+    return {
+        "action": "uncorrect" if command.is_undo else "correct",
+        "letters": entry.outcomes,
+        "changed": changed,
+        "why": command.why or None,
+        "options": options,
+        "interrupted": entry.is_interrupted,
+    }
 
 
 def _history_json(letter: DeadLetter) -> dict[str, Any]:

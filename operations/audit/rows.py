@@ -7,7 +7,7 @@ from operator import attrgetter, itemgetter
 from sys import intern
 from typing import Any, Final, assert_never
 
-from contracts.dead_letters import REPLAYED_HEADER
+from contracts.dead_letters import CORRECTED_HEADER, REPLAYED_HEADER
 from contracts.durations import Duration, Instant
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract, Metric
@@ -286,6 +286,8 @@ def aggregate(metric: Metric, numbers: Sequence[float]) -> float:  # noqa: C901 
 
 def _is_dead_letter(event: AuditedEvent, reason: str, contract: Contract) -> bool:
     """Return whether an unjoined event needs a person: no replay, correction or feedback, nor one that may count."""
+    if CORRECTED_HEADER in dict(event.headers):
+        return False
     if reason == "late":
         return REPLAYED_HEADER not in dict(event.headers) and VERSION_MARKER not in event.values
     if event.user_request_id and event.event not in {DEFAULT_CALL_EVENT, contract.call_event}:

@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.dead_letters import ORIGIN_HEADER, REPLAYED_HEADER, RecordRefusal
+from contracts.dead_letters import CORRECTED_HEADER, ORIGIN_HEADER, REPLAYED_HEADER, RecordRefusal
 from contracts.durations import DAY, HOUR, Instant
 from contracts.errors import KafkaError
 from contracts.flags import Contract, ContractBook, Metric
@@ -50,7 +50,7 @@ MIN_SILENT_UNITS: Final = 300
 _LEADING_DIVISOR: Final = 20
 """`SampledTopic.complete_since` is computed from the first twentieth of each partition's sampled records."""
 
-_COPY_HEADERS: Final = {ORIGIN_HEADER, REPLAYED_HEADER}
+_COPY_HEADERS: Final = {ORIGIN_HEADER, REPLAYED_HEADER, CORRECTED_HEADER}
 _RAW_COLUMNS: Final = ["value", "key", "headers"]  # columns that would take most of the memory
 _SCALAR_COLUMNS: Final = (
     "flag_key",

@@ -9,6 +9,8 @@ cannot tell such an outcome from one with a wrong unit ID. Readouts can, because
 
 Nor does feedback that names its request need a person, since a user may rate an answer at any time. A call outcome
 does: it comes right after its exposure, so that exposure is lost.
+
+A record from `evidence correct` never needs a person. If it lacks its exposure, its original has the dead letter.
 """
 
 from collections.abc import Mapping
@@ -18,7 +20,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.dead_letters import REPLAYED_HEADER
+from contracts.dead_letters import CORRECTED_HEADER, REPLAYED_HEADER
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract
 from pipeline.join.corrections import has_version
@@ -28,14 +30,14 @@ from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask
 
 def needs_dead_letter(events: pa.Table, fate: npt.NDArray[np.int8], contracts: Mapping[str, Contract]) -> Booleans:
     """Return which of these unjoined events become dead letters. `contracts` are by version."""
-    is_late = (fate == LATE) & ~_is_replayed(events) & ~has_version(events)
+    is_late = (fate == LATE) & ~_has_header(events, REPLAYED_HEADER) & ~has_version(events)
     is_orphan = (fate == NO_EXPOSURE) & ~_may_count_later(events, contracts) & ~_is_feedback(events, contracts)
-    return np.asarray(is_late | is_orphan)
+    return np.asarray((is_late | is_orphan) & ~_has_header(events, CORRECTED_HEADER))
 
 
-def _is_replayed(events: pa.Table) -> Booleans:
+def _has_header(events: pa.Table, name: str) -> Booleans:
     headers = events["headers"].combine_chunks()
-    is_mark = to_mask(pc.equal(pc.list_flatten(headers).field("key"), REPLAYED_HEADER))
+    is_mark = to_mask(pc.equal(pc.list_flatten(headers).field("key"), name))
     event_of_header = pc.list_parent_indices(headers).to_numpy()
     return np.isin(np.arange(len(events)), event_of_header[is_mark])
 

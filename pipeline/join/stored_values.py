@@ -32,10 +32,9 @@ def values_without_ignored_text(events: pa.Table) -> pa.Array:
     rewritten = [row for row, value in enumerate(values) if not _is_plain(value, kinds[row])]
 
     if rewritten:
-        for row, record in zip(
-            rewritten, _encode(events.drop_columns(["value", "headers"]).take(rewritten)), strict=True
-        ):
-            values[row] = record
+        records = to_records(events.drop_columns(["value", "headers"]).take(rewritten))
+        for row, record in zip(rewritten, records, strict=True):
+            values[row] = msgspec.json.encode(record)
     return pa.array(values, pa.binary()).cast(pa.string())
 
 
@@ -54,8 +53,8 @@ def _is_plain(value: bytes, kind: Kind) -> bool:
     return not ignored
 
 
-def _encode(events: pa.Table) -> list[bytes]:
-    """Return for each event a record that decodes to it. It works by column, which is three times as fast as by row."""
+def to_records(events: pa.Table) -> list[dict[str, Any]]:
+    """Return for each event the fields of a record that decodes to it. By column is three times as fast as by row."""
     records = _to_dicts(events["values"])
     times = np.datetime_as_string(events["event_time"].to_numpy(), "us", "UTC")
     cells_by_name: dict[str, list[Any]] = {"timestamp": times.tolist()}
@@ -67,7 +66,7 @@ def _encode(events: pa.Table) -> list[bytes]:
         for record, cell in zip(records, cells, strict=True):
             if cell is not None:
                 record[name] = cell
-    return [*map(msgspec.json.encode, records)]
+    return records
 
 
 def _to_json_cells(cells: pa.ChunkedArray, column: str) -> list[Any]:

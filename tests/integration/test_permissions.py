@@ -99,6 +99,7 @@ def company(apache, tmp_path_factory):
 
 
 OPTIONS = {"dlq dismiss": ["--reason", "schema_violation"], "forget": ["u1"], "topics adopt": ["--yes"]}
+OPTIONS["correct"] = ["--since", "2026-06-07T00:00:00Z", "--scale", "resolved=0", "--why", "a test"]
 WITH_OWN_TEST = {"worker", "relay", "relay --retry", "relay --retire", "respond", "topics create"}
 WITH_OWN_TEST |= {"dlq show", "import", "traffic"}
 

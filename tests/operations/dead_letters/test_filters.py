@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.errors import SettingsError
-from contracts.times import parse_time_or_age
+from contracts.times import parse_time_or_age, parse_time_range
 from operations.dead_letters.reading import DeadLetterFilter
 from tests.support.dead_letters.letters import LATER, letter
 from tests.support.pipeline.lab import HOUR, NOON
@@ -47,3 +47,11 @@ def test_the_error_for_an_unknown_reason_lists_the_valid_reasons() -> None:
 def test_a_position_needs_topic_partition_and_offset(text: str) -> None:
     with pytest.raises(SettingsError, match="is not the position of a record; write it as outcomes/5/17"):
         DeadLetterFilter(origins=(text,))
+
+
+@pytest.mark.parametrize(
+    ("since", "until", "hours"),
+    [("10:00", "10:30", (-2, -1.5)), ("11:30", "12:30", (-0.5, 0.5)), ("23:00", "1:00:00", (-13, -11))],
+)
+def test_a_time_of_day_is_its_last_occurrence_and_until_follows_since(since, until, hours):
+    assert parse_time_range(since, until, NOON) == tuple(NOON + hour * HOUR for hour in hours)

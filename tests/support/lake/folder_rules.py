@@ -4,7 +4,9 @@ from typing import Final, Literal, NamedTuple
 
 from sinks.folders import Folder
 
-Writer = Literal["worker", "respond", "release", "signals", "gate", "dlq", "forget", "topics", "import", "export"]
+Writer = Literal[
+    "worker", "respond", "release", "signals", "gate", "dlq", "correct", "forget", "topics", "import", "export"
+]
 """A command of `evidence`. Commands that run a worker of their own, such as `import --local`, count as `worker` too."""
 
 Recovery = Literal["topics", "automatic", "repeated", "copied"]
@@ -52,7 +54,7 @@ FOLDER_RULES: Final = {
     Folder.WORKERS: FolderRules(("worker",), "automatic"),
     Folder.RELAY: FolderRules(("worker",), "topics"),
     Folder.BUNDLES: FolderRules(("worker", "forget"), "automatic"),
-    Folder.REPLAYS: FolderRules(("dlq", "forget"), "copied"),
+    Folder.REPLAYS: FolderRules(("dlq", "correct", "forget"), "copied"),
     Folder.IMPORTS: FolderRules(("import", "forget"), "repeated"),
     Folder.EXPORTS: FolderRules(("export",), "copied"),
     Folder.FORGOTTEN: FolderRules(("forget",), "repeated"),

@@ -1,0 +1,130 @@
+"""Parses the options `--scale` and `--set`, and applies them to the numbers of an outcome. Pure."""
+
+import math
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from typing import Any, Final
+
+import msgspec
+
+from contracts.errors import SettingsError
+from contracts.events import ListedCall
+from contracts.wire.limits import MAX_NAME_LENGTH
+from contracts.wire.markers import CALLS_FIELD, MARKER_PREFIX, UNREADABLE_PREFIX
+from contracts.wire.spellings import call_field, canonical_field
+from sinks.correction_ledger import NumberChange
+
+OutcomeFields = dict[str, Any]
+"""An outcome as it is published."""
+
+_BOOLEANS: Final = {"true": 1.0, "false": 0.0}
+_LISTED_FIELDS: Final = frozenset(filter(None, (call_field(info.alias) for info in ListedCall.model_fields.values())))
+"""The totals of a call outcome that its listed calls have too."""
+
+
+def parse_changes(scales: Iterable[str], assignments: Iterable[str]) -> tuple[NumberChange, ...]:
+    """Parse --scale and --set. Raises SettingsError for invalid syntax, or for a field that holds no number."""
+    changes = [*map(_parse_scale, scales), *map(_parse_assignment, assignments)]
+    if not changes:
+        raise SettingsError("nothing to correct; add a change, such as --scale estimatedCost=0.01 or --set solved=true")
+
+    fields = [change.field for change in changes]
+    if repeated := next((field for field in fields if fields.count(field) > 1), None):
+        raise SettingsError(f"{repeated} is changed twice; give each field one --scale or --set")
+    return tuple(sorted(changes, key=lambda change: change.field))
+
+
+def apply_changes(outcome: OutcomeFields, changes: Iterable[NumberChange]) -> OutcomeFields:
+    """Return the outcome with other numbers. Raises OverflowError if a result does not fit a double.
+
+    Listed calls follow their total. If a cost of 4 is set to 1, calls of 1 and 3 then cost 0.25 and 0.75.
+    """
+    corrected = dict(outcome)
+    for change in changes:
+        names = names_of(change.field, corrected)
+        if CALLS_FIELD in corrected and change.field in _LISTED_FIELDS:
+            total = corrected[names[0]] if names else None
+            corrected[CALLS_FIELD] = _change_calls(corrected[CALLS_FIELD], change, total)
+
+        if change.number is None:
+            for name in names:
+                del corrected[name]
+        elif change.action == "scale":
+            for name in names:
+                corrected[name] = _multiply(corrected[name], change.number)
+        else:
+            for name in names or [change.field]:
+                corrected[name] = change.number
+                corrected.pop(UNREADABLE_PREFIX + name, None)
+    return corrected
+
+
+def names_of(field: str, outcome: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the spellings in which an outcome has a number, beginning with the spelling that counts."""
+    return _find_spellings(field, tuple(outcome))
+
+
+@lru_cache(maxsize=1024)
+def _find_spellings(field: str, names: tuple[str, ...]) -> tuple[str, ...]:
+    spellings = (name for name in names if (call_field(name) or name) == field)
+    return tuple(sorted(spellings, key=lambda name: (name != field, name)))
+
+
+def _change_calls(listed: msgspec.Raw, change: NumberChange, total: float | None) -> msgspec.Raw:
+    """Return the listed calls after a change of their total. If no call's share is known, their numbers are removed."""
+    calls = msgspec.json.decode(listed)
+    factor = change.number
+    if change.action == "set" and change.number is not None:
+        if change.number == total:
+            return listed
+        factor = change.number / total if total else None
+
+    for call in calls:
+        number = call.pop(change.field, None)
+        if change.action == "set" and change.number is not None and len(calls) == 1:
+            call[change.field] = change.number
+        elif number is not None and factor is not None:
+            call[change.field] = _multiply(number, factor)
+    return listed if calls == msgspec.json.decode(listed) else msgspec.Raw(msgspec.json.encode(calls))
+
+
+def _multiply(number: float, factor: float) -> float:
+    """Return the product in 15 digits, so that 1.4 cents are 0.014 and not 0.013999999999999999."""
+    product = float(f"{number * factor:.15g}")
+    if math.isinf(product):
+        raise OverflowError
+    return product
+
+
+def _parse_scale(text: str) -> NumberChange:
+    field, value = _split("--scale", text, "estimatedCost=0.01")
+    factor = _parse_number(value)
+    if factor is None:
+        raise SettingsError(f"--scale {text[:80]!r} has no factor; write it as --scale estimatedCost=0.01")
+    return NumberChange("scale", field, factor)
+
+
+def _parse_assignment(text: str) -> NumberChange:
+    field, value = _split("--set", text, "solved=true")
+    number = _BOOLEANS.get(value.lower(), _parse_number(value))
+    if value and number is None:
+        raise SettingsError(f"--set {text[:80]!r} has no number; write a number, true, false, or nothing to remove it")
+    return NumberChange("set", field, number)
+
+
+def _split(option: str, text: str, example: str) -> tuple[str, str]:
+    """Return the standard name of the field, and the text of the value."""
+    field, _, value = text.rpartition("=")
+    if not 0 < len(field) <= MAX_NAME_LENGTH:
+        raise SettingsError(f"{option} {text[:80]!r} needs a field and a value; write it as {option} {example}")
+    if canonical_field("outcome", field) or field.startswith(MARKER_PREFIX):
+        raise SettingsError(f"{option} cannot change {field}; name one of the outcome's numbers, such as estimatedCost")
+    return call_field(field) or field, value
+
+
+def _parse_number(text: str) -> float | None:
+    try:
+        number = float(text)
+    except ValueError:
+        return None
+    return number if math.isfinite(number) else None

@@ -1,0 +1,344 @@
+"""Corrections on a lake that the real decoder, join and checkpoints write."""
+
+import json
+
+import pytest
+
+from contracts.durations import HOUR
+from contracts.errors import EvidenceError, KafkaUnavailable, SettingsError
+from contracts.flags import ContractBook
+from operations.correcting.changes import parse_changes
+from operations.correcting.selection import OutcomeSelection
+from operations.correcting.session import CorrectionSession
+from operations.forget.request import ErasureRequest
+from runtime.settings import Settings
+from sinks.correction_ledger import read_corrections
+from sinks.views import connect
+from tests.support.dead_letters.lakes import lab_on_disk
+from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.pipeline.lab import FLAG, NOON, arrived, contract, exposure, outcome, unit_event
+
+pytestmark = pytest.mark.slow
+
+MIDNIGHT = NOON - 12 * HOUR
+CENTS = "cost=0.01"
+OTHER_FLAG = FLAG.replace("route\n", "other\n").replace("route_test", "other_test")
+
+
+class Scene:
+    """A lake with two flags, whose outcomes from 10:00 to 11:00 are corrected. It is its own producer."""
+
+    def __init__(self, root, flag=FLAG):
+        self.root = root
+        self.lab = lab_on_disk(root)
+        self.lab.contracts = (contract(flag), contract(OTHER_FLAG))
+        self.headers = {}
+        self.sendable = float("inf")
+        """The number of records after which the brokers fail."""
+
+    def publish(self, *outcomes, close=False):
+        for event in map(json.loads, outcomes):
+            if "flagKey" in event:
+                self.lab.publish(
+                    "exposures", exposure(event["unitId"], 9, event["variation"], flagKey=event["flagKey"])
+                )
+        self.lab.publish("outcomes", *outcomes)
+        self.work(close=close)
+
+    def work(self, *, close=False):
+        writer = self.lab.writer()
+        self.lab.read(writer, "exposures", at_end=True)
+        writer.read("outcome", self._records()[writer.partition.next_offsets["outcomes"] :], at_end=True)
+        self.lab.checkpoint(writer, close=close, everything=close)
+
+    def session(self, scale=CENTS, assign=None, *, undo=False, hours=(10, 11), **criteria):
+        since, until = (MIDNIGHT + round(hour * HOUR) for hour in hours)
+        return CorrectionSession(
+            Settings(lake=self.root, max_future="10000d"),
+            self,
+            ContractBook(self.lab.contracts),
+            OutcomeSelection(since, until, **criteria),
+            parse_changes([scale] if scale else [], [assign] if assign else []),
+            is_undo=undo,
+        )
+
+    def correct(self, *changes, work=True, **options):
+        """Return the number of outcomes by decision."""
+        self.summary = self.session(*changes, **options).run(self).as_json(dry_run=False)
+        if work:
+            self.work()
+        return {group["decision"]: group["outcomes"] for group in self.summary["decisions"]}
+
+    def ask(self, query):
+        with connect(self.root, flag_views=False) as connection:
+            return connection.sql(query).fetchall()
+
+    def costs(self):
+        query = """SELECT "values"['cost'] FROM events_once WHERE kind = 'outcome'
+                   ORDER BY unit_id, flag_key, event_time, 1"""
+        return [cost for (cost,) in self.ask(query)]
+
+    def send(self, record):
+        if self.sendable <= 0:
+            raise KafkaUnavailable("no answer")
+        self.sendable -= 1
+        self.headers[len(self.lab.logs["outcomes"])] = record.headers
+        self.lab.publish("outcomes", record.value)
+
+    def flush(self, _give_up):
+        pass
+
+    def __getattr__(self, name):
+        return getattr(MemoryReader({"outcomes": {0: self._records()}}), name)
+
+    def _records(self):
+        values = enumerate(self.lab.logs["outcomes"])
+        return [arrived(offset, value, headers=self.headers.get(offset, ())) for offset, value in values]
+
+
+@pytest.fixture
+def scene(tmp_path):
+    return Scene(tmp_path)
+
+
+def paid(unit, cost=100, hour=10.5, **more):
+    return outcome(unit, hour, **{"cost": cost, "eventId": unit} | more)
+
+
+def version(number):
+    return {"evidence.version": number}
+
+
+FORMS = [
+    paid("with an ID"),
+    paid("without an ID", eventId=None),
+    paid("with a row number", eventId=None, event_id=17),
+    paid("with a request's number", userRequestId=17),
+    paid("with the version 0", **version(0)),
+    paid("with a time as its version", **version(1.8e15)),
+    *[paid("sent twice")] * 2,
+    *[paid("sent twice without an ID", eventId=None)] * 2,
+    paid("retried later"),
+    paid("retried later", hour=11.5),
+    paid("corrected later", 7),
+    paid("corrected later", hour=15, **version(1)),
+    unit_event("without a flag", 10.5, cost=100, eventId="a"),
+    unit_event("without a flag or an ID", 10.5, cost=100),
+]
+
+
+@pytest.mark.parametrize("closed", ["never", "before", "after"])
+def test_each_form_of_outcome_is_scaled_once_and_restored(scene, closed):
+    scene.publish(*FORMS, close=closed == "before")
+    described = """SELECT unit_id, flag_key, variation, event, event_id, event_time, user_request_id
+                   FROM events_once ORDER BY ALL"""
+    before = scene.ask(described)
+
+    assert scene.correct() == {"send": 12}
+    scene.work(close=closed == "after")
+    assert scene.costs() == [1] * 12
+    assert scene.ask(described) == before
+    assert scene.correct() == {"done": 12}
+
+    assert scene.correct(undo=True) == {"send": 12}
+    assert scene.costs() == [100] * 12
+    assert scene.lab.sent == []
+
+
+def test_the_facts_of_open_windows_get_the_corrected_values(scene):
+    scene.publish(paid("a"), paid("b", eventId=None))
+    scene.correct(None, "resolved=false")
+    scene.work(close=True)
+    assert scene.ask("SELECT metrics['resolved'] FROM facts") == [(0,), (0,)]
+
+
+def test_a_dry_run_shows_the_totals_and_writes_nothing(scene):
+    scene.publish(paid("a", 140), paid("b", 60), paid("c", None))
+    summary = scene.session().run(None).as_json(dry_run=True)
+
+    total = {"event": "done", "flag": "route", "field": "cost", "outcomes": 2, "before": 200, "after": 2}
+    assert (summary["sent"], summary["totals"]) == (0, [total])
+    assert read_corrections(scene.lab.storage) == []
+
+
+@pytest.mark.parametrize(
+    ("criteria", "expected"),
+    [
+        ({}, "bcde"),
+        ({"hours": (9.5, 10)}, "a"),
+        ({"events": ["bill"]}, "e"),
+        ({"flags": ["route"]}, "bc"),
+        ({"flags": [""]}, "e"),
+        ({"variations": ["candidate"]}, "c"),
+        ({"attributes": {"release": "7"}}, "d"),
+        ({"attributes": {"release": "8"}}, ""),
+    ],
+)
+def test_only_selected_outcomes_are_corrected(scene, criteria, expected):
+    scene.publish(
+        paid("a", hour=9.9),
+        paid("a", hour=10.1),  # a retry
+        paid("b", hour=10),
+        paid("c", variation="candidate"),
+        paid("d", flagKey="other", attributes={"release": "7"}),
+        unit_event("e", 10.5, "bill", cost=100),
+        paid("f", hour=11),
+    )
+    scene.correct(**criteria)
+    assert scene.costs() == [1 if unit in expected else 100 for unit in "abcdef"]
+
+
+def test_an_outcome_is_corrected_under_all_of_its_flags(scene):
+    scene.publish(
+        *(paid("a", flagKey=flag) for flag in ("route", "other")),
+        *(paid("b", flagKey=flag, eventId=None) for flag in ("route", "other")),
+        paid("c"),
+        paid("c's conversation", flagKey="other", eventId="c"),
+        paid("d", 300, flagKey="other", eventId="c"),
+        paid("e", flagKey="other", eventId=None),
+    )
+    assert scene.correct(flags=["route"]) == {"send": 6}
+    assert scene.costs() == [1, 1, 1, 1, 1, 1, 300, 100]
+
+
+def test_an_id_that_is_used_again_is_another_outcome(scene):
+    scene.publish(paid("a", 500), paid("a", hour=60))
+    assert scene.correct(hours=(59, 61)) == {"send": 1}
+    assert scene.costs() == [500, 1]
+
+
+def test_a_second_run_sends_only_what_the_first_has_not_selected(scene):
+    scene.publish(paid("a"), paid("b", hour=11.5))
+    scene.correct(work=False)
+    assert scene.correct(work=False) == {"done": 1}
+    assert scene.correct(hours=(10, 12)) == {"send": 1, "done": 1}
+    assert scene.costs() == [1, 1]
+
+
+@pytest.mark.parametrize("is_read_between", [False, True])
+@pytest.mark.parametrize("sent", [1, 0, 3])
+def test_an_interrupted_run_is_finished_by_the_next(scene, sent, is_read_between):
+    scene.publish(paid("a"), paid("a's conversation", flagKey="other", eventId="a"), *FORMS[:2])
+    scene.sendable = sent
+    with pytest.raises(KafkaUnavailable):
+        scene.correct(flags=["route"])
+    if is_read_between:
+        scene.work()
+
+    scene.sendable = 4
+    scene.correct(flags=["route"])
+    assert scene.costs() == [1] * 4
+    assert [entry.is_interrupted for entry in read_corrections(scene.lab.storage)] == [True, False]
+
+
+def test_an_interrupted_run_does_not_claim_what_a_later_command_has_changed(scene):
+    scene.publish(paid("a"))
+    scene.sendable = 0
+    with pytest.raises(KafkaUnavailable):
+        scene.correct()
+
+    scene.sendable = 2
+    assert scene.correct(None, "resolved=false") == {"send": 1}
+    assert scene.correct() == {"send": 1}
+    assert scene.costs() == [1]
+
+
+def test_another_change_waits_until_the_lake_has_the_last_correction(scene):
+    scene.publish(paid("a"))
+    scene.correct(work=False)
+    assert scene.correct(None, "resolved=false") == {"waiting": 1}
+    assert scene.correct(None, "resolved=false") == {"send": 1}
+    assert scene.costs() == [1]
+
+
+def test_only_one_of_two_concurrent_commands_sends(scene):
+    scene.publish(paid("a"))
+    with pytest.raises(EvidenceError, match="another correction is running"):
+        scene.session().run(scene, lambda *_: scene.correct(work=False))
+    assert len(scene.lab.logs["outcomes"]) == 2
+
+
+def test_a_wrong_factor_is_undone_before_the_right_one_applies(scene):
+    scene.publish(paid("a"))
+    scene.correct("cost=0.1")
+    assert scene.correct() == {"scaled": 1}
+    assert scene.correct("cost=0.1", undo=True) == {"send": 1}
+    assert scene.correct("cost=0.1", undo=True) == {"unchanged": 1}
+    assert scene.correct() == {"send": 1}
+    assert scene.costs() == [1]
+
+
+def test_an_undo_keeps_the_other_changes(scene):
+    scene.publish(paid("a"))
+    scene.correct()
+    scene.correct(None, "cost=")
+    assert scene.costs() == [None]
+    scene.correct(None, "cost=", undo=True)
+    assert scene.costs() == [1]
+
+
+def test_a_later_version_of_the_service_is_neither_scaled_nor_undone(scene):
+    scene.publish(paid("a"))
+    scene.correct()
+    scene.publish(paid("a", 2, **version(1)))
+    assert scene.correct() == {"done": 1}
+    scene.correct(undo=True)
+    assert scene.costs() == [2]
+
+
+def test_a_forgotten_unit_does_not_return(scene):
+    scene.publish(paid("ada"), paid("bob"), paid("eve"))
+
+    def forget(unit):
+        ErasureRequest(str(scene.root), [unit], clock=scene.lab.clock, new_id=scene.lab.new_id).run(lambda: "")
+
+    forget("ada")
+    assert scene.correct(work=False) == {"send": 2}
+    forget("bob")
+    scene.work()
+    assert scene.correct(undo=True) == {"send": 1}
+    assert scene.ask("SELECT DISTINCT unit_id FROM events_once") == [("eve",)]
+
+
+def test_the_correction_of_an_outcome_without_an_exposure_is_no_dead_letter(scene):
+    scene.lab.publish("outcomes", paid("a"))
+    scene.work()
+    scene.correct()
+    scene.work(close=True)
+    assert scene.ask('SELECT "offset" FROM unjoined WHERE is_dead_letter') == [(0,)]
+
+
+def test_outcomes_that_cannot_be_corrected_are_named(scene):
+    scene.publish(
+        paid("fine"),
+        *(paid("twins", cost, eventId=None) for cost in (100, 200)),
+        paid("timed", eventId=None, **version(1.8e15)),
+        unit_event("row", 10.5, cost=100, eventId="7", **version(1.8e15), **{"evidence.sequence": 1}),
+        paid("huge", 1e14),
+        paid("retired", flagKey="other"),
+    )
+    scene.lab.contracts = scene.lab.contracts[:1]
+    scene.lab.publish("outcomes", paid("new", hour=12), paid("new, and too late", hour=14))
+
+    scene.correct("cost=1e300", hours=(10, 13), work=False)
+    named = {group["decision"]: [each["unit_id"] for each in group["named"]] for group in scene.summary["decisions"]}
+    assert {code: sorted(units) for code, units in named.items() if code != "send"} == {
+        "unread": ["new"],
+        "overflow": ["huge"],
+        "refused": ["retired"],
+        "own_time": ["row"],
+        "no_id": ["timed", "twins", "twins"],
+    }
+
+
+def test_closed_outcomes_that_have_lost_the_attribute_are_named(tmp_path):
+    scene = Scene(tmp_path, FLAG + "  attributes: [plan]\n")
+    scene.publish(paid("a", attributes={"release": "7", "plan": "free"}), close=True)
+    assert scene.correct(attributes={"release": "7"}) == {"attribute": 1}
+    assert scene.correct(attributes={"plan": "paid"}) == {}
+
+
+def test_a_misspelt_field_is_refused(scene):
+    scene.publish(paid("a"))
+    with pytest.raises(SettingsError, match="did you mean cost"):
+        scene.correct("costs=0.01")
