@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import closing, nullcontext
+from functools import partial
 from typing import Annotated, Any, Final
 
 import typer
@@ -18,9 +18,9 @@ from operations.correcting.decisions import DECISION_MEANINGS, RESOLVED_CODES
 from operations.correcting.selection import OutcomeSelection
 from operations.correcting.session import CorrectionSession
 from operations.memory import rare_gc
+from operations.publishing import publish
 from pipeline.flag_files.in_use import known_flags
 from runtime.clock import Clock
-from runtime.kafka.producer import RetryingProducer
 from runtime.kafka.topic_reader import KafkaReader
 from runtime.settings import load
 from sinks.storage import open_storage
@@ -90,9 +90,9 @@ def correct(  # noqa: PLR0913, PLR0917 - the options of one command
     settings = load()
     book = known_flags(settings.flags, open_storage(settings.lake)).usable_contracts()
     session = CorrectionSession(settings, KafkaReader(settings), book, selection, changes, why=why, is_undo=undo)
-    producer = nullcontext() if dry_run else closing(RetryingProducer(settings.librdkafka()))
-    with producer as outbox, progress_bar("outcomes") as progress, rare_gc():
-        summary = session.run(outbox, progress)
+    send = partial(publish, settings.librdkafka(), {"outcome": settings.outcomes_topic})
+    with progress_bar("outcomes") as progress, rare_gc():
+        summary = session.run(None if dry_run else send, progress)
 
     result = {"since": format_time(start), "until": format_time(end)} | summary.as_json(dry_run=dry_run)
     if as_json:

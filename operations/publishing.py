@@ -1,4 +1,4 @@
-"""Publishes a sequence of events to Kafka, for imports and sample traffic."""
+"""Publishes a sequence of events to Kafka, for imports, corrections and sample traffic."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,7 @@
 """Parses the options `--scale` and `--set`, and applies them to the numbers of an outcome. Pure."""
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, Final
 
@@ -41,7 +41,7 @@ def apply_changes(outcome: OutcomeFields, changes: Iterable[NumberChange]) -> Ou
     """
     corrected = dict(outcome)
     for change in changes:
-        names = names_of(change.field, corrected)
+        names = _find_spellings(change.field, tuple(corrected))
         if CALLS_FIELD in corrected and change.field in _LISTED_FIELDS:
             total = corrected[names[0]] if names else None
             corrected[CALLS_FIELD] = _change_calls(corrected[CALLS_FIELD], change, total)
@@ -59,33 +59,33 @@ def apply_changes(outcome: OutcomeFields, changes: Iterable[NumberChange]) -> Ou
     return corrected
 
 
-def names_of(field: str, outcome: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the spellings in which an outcome has a number, beginning with the spelling that counts."""
-    return _find_spellings(field, tuple(outcome))
-
-
 @lru_cache(maxsize=1024)
 def _find_spellings(field: str, names: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the spellings of a field among an outcome's names, beginning with the spelling that counts."""
     spellings = (name for name in names if (call_field(name) or name) == field)
     return tuple(sorted(spellings, key=lambda name: (name != field, name)))
 
 
 def _change_calls(listed: msgspec.Raw, change: NumberChange, total: float | None) -> msgspec.Raw:
     """Return the listed calls after a change of their total. If no call's share is known, their numbers are removed."""
-    calls = msgspec.json.decode(listed)
     factor = change.number
-    if change.action == "set" and change.number is not None:
-        if change.number == total:
+    new_total = change.number if change.action == "set" else None
+    if new_total is not None:
+        if new_total == total:
             return listed
-        factor = change.number / total if total else None
+        factor = new_total / total if total else None
 
+    calls = msgspec.json.decode(listed)
+    is_changed = False
     for call in calls:
-        number = call.pop(change.field, None)
-        if change.action == "set" and change.number is not None and len(calls) == 1:
-            call[change.field] = change.number
-        elif number is not None and factor is not None:
-            call[change.field] = _multiply(number, factor)
-    return listed if calls == msgspec.json.decode(listed) else msgspec.Raw(msgspec.json.encode(calls))
+        old = call.pop(change.field, None)
+        new = None if old is None or factor is None else _multiply(old, factor)
+        if new_total is not None and len(calls) == 1:
+            new = new_total
+        if new is not None:
+            call[change.field] = new
+        is_changed |= new != old
+    return msgspec.Raw(msgspec.json.encode(calls)) if is_changed else listed
 
 
 def _multiply(number: float, factor: float) -> float:

@@ -1,6 +1,5 @@
 """One run of `evidence correct`: connects the stored outcomes, the decisions, the ledger and the producer."""
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from typing import Final
@@ -22,11 +21,11 @@ from operations.correcting.decisions import CorrectionDecision, CorrectionJudge
 from operations.correcting.selection import OutcomeSelection
 from operations.correcting.stored import StoredOutcome, StoredOutcomes, next_version, read_outcomes
 from operations.correcting.summary import CorrectionSummary
+from operations.publishing import SyntheticMessage
 from pipeline.join.stored_values import to_records
 from pipeline.partitions.suppression import SuppressionRules
 from pipeline.validate.decoder import BatchDecoder
 from runtime.clock import Clock
-from runtime.kafka.producer import OutgoingRecord, RetryingProducer
 from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from runtime.settings import Settings
 from sinks.committing.lineage import read_lake_id
@@ -35,8 +34,10 @@ from sinks.formats.arrays import map_entries
 from sinks.maintenance.tombstones import TombstoneStore
 from sinks.storage import open_storage
 
+Publish = Callable[[Sequence[SyntheticMessage]], object]
+"""Returns once the brokers have acknowledged all messages, or raises KafkaUnavailable."""
+
 _BATCH_OUTCOMES: Final = 10_000  # each batch takes two writes to the ledger
-_ACK_TIMEOUT_S: Final = 30.0  # for the brokers to acknowledge a batch
 
 _encode: Final = msgspec.json.Encoder(order="sorted").encode
 """Gives a correction the same bytes in each run, so that it counts once even without an ID."""
@@ -69,15 +70,15 @@ class CorrectionSession:
         self._suppression = SuppressionRules(TombstoneStore(storage, read_lake_id(storage)))
 
     def run(
-        self, outbox: RetryingProducer | None, progress: Callable[[int, int], None] = lambda _done, _all: None
+        self, publish: Publish | None, progress: Callable[[int, int], None] = lambda _done, _all: None
     ) -> CorrectionSummary:
-        """Publish the corrections; without an `outbox`, only count them. After an error, run it again.
+        """Publish the corrections; without `publish`, only count them. After an error, run it again.
 
-        Raises SettingsError for a misspelt field, and KafkaUnavailable if the brokers do not acknowledge a batch.
+        Raises SettingsError for a misspelt field.
         """
         ends = self._read_ends()
         # Read the ledger first. If another command then corrects some of the outcomes, this one cannot write to it.
-        batches = self._ledger.read(ends, settle=outbox is not None)
+        batches = self._ledger.read(ends, settle=publish is not None)
         outcomes = read_outcomes(self._settings.lake, self._selection)
         self._check_fields(outcomes, batches)
         for manifest in outcomes.manifests:
@@ -95,8 +96,10 @@ class CorrectionSession:
         for batch in outcomes.batches(_BATCH_OUTCOMES):
             progress(done, len(outcomes))
             corrected, records = self._prepare(batch, judge, summary, partitions=len(ends.offsets))
-            if records and outbox is not None:
-                self._publish(corrected, records, outbox)
+            if records and publish is not None:
+                self._ledger.begin(self._command, corrected)
+                publish(records)
+                self._ledger.finish(self._read_ends())
             done += len(batch)
 
         if not self._command.is_undo:
@@ -105,7 +108,7 @@ class CorrectionSession:
 
     def _prepare(
         self, outcomes: Sequence[StoredOutcome], judge: CorrectionJudge, summary: CorrectionSummary, partitions: int
-    ) -> tuple[PositionSet, list[OutgoingRecord]]:
+    ) -> tuple[PositionSet, list[SyntheticMessage]]:
         """Add a batch to the summary. Return the records that are corrected, and their corrections.
 
         The worker's own decoder checks each correction, so none becomes a dead letter, or restores a deleted outcome.
@@ -140,18 +143,10 @@ class CorrectionSession:
             summary.add(position, fields, decisions[index])
             if decisions[index].code == "send":
                 corrected.add(position)
-                headers = [(CORRECTED_HEADER, format_position(position).encode())]
+                headers = ((CORRECTED_HEADER, format_position(position).encode()),)
                 key = units[index].encode()
-                outgoing.append(OutgoingRecord(self._topic, partition, key, values[index], headers, now // 1_000))
+                outgoing.append(SyntheticMessage("outcome", key, values[index], now // 1_000, partition, headers))
         return corrected, outgoing
-
-    def _publish(self, corrected: PositionSet, records: Sequence[OutgoingRecord], outbox: RetryingProducer) -> None:
-        self._ledger.begin(self._command, corrected)
-        for record in records:
-            outbox.send(record)
-        deadline = time.monotonic() + _ACK_TIMEOUT_S
-        outbox.flush(lambda: time.monotonic() >= deadline)
-        self._ledger.finish(self._read_ends())
 
     def _check_fields(self, outcomes: StoredOutcomes, batches: Sequence[CorrectionBatch]) -> None:
         """Raise SettingsError for a field that no selected outcome, metric or earlier correction has."""

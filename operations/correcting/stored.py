@@ -9,6 +9,7 @@ from typing import Final, Literal, NamedTuple
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from contracts.durations import Duration, Instant
 from contracts.flags import Contract
@@ -28,13 +29,12 @@ from sinks.formats.arrays import (
     expand_ranges,
     is_run_start,
     map_lookup,
-    to_mask,
     to_microseconds,
 )
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.snapshot import longest_window_of
 from sinks.storage import open_storage
-from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts
+from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set
 from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import COPY_KEY_SQL, Copies, rank_versions, read_positions
 from unit_metrics.lake.connection import translated_errors
@@ -120,7 +120,7 @@ def read_outcomes(lake: str, selection: OutcomeSelection) -> StoredOutcomes:
     records, starts = _group_by_outcome(records)
     sizes = np.diff(starts, append=len(records))
     counted = starts + sizes - 1
-    outcomes = records.take(counted)
+    outcomes = records.drop_columns("listed_calls").take(counted)
     first_numbers = records["numbers"].to_numpy().view(np.int64)[starts]
 
     is_selected = _under_all_flags(outcomes, first_numbers, selection.matches(outcomes))
@@ -128,7 +128,7 @@ def read_outcomes(lake: str, selection: OutcomeSelection) -> StoredOutcomes:
     obstacles: Mapping[Obstacle, Booleans] = {
         "attribute": is_unknown,
         "own_time": has_own_time(lambda name: _read_marker(outcomes, name)),
-        "old_format": (_has_flag(outcomes) & to_mask(outcomes["checksum"].combine_chunks().is_null())),
+        "old_format": (_has_flag(outcomes) & is_set(outcomes["checksum"].is_null())),
         "no_id": ~_would_be_matched(records, counted),
     }
     obstacle = np.select([*obstacles.values()], [np.array(name, object) for name in obstacles], np.array(None))
@@ -143,7 +143,7 @@ def read_outcomes(lake: str, selection: OutcomeSelection) -> StoredOutcomes:
 def _read_records(lake: str, selection: OutcomeSelection, since: Instant) -> pa.Table:
     parameters = {"events": [*selection.events], "since": selection.since, "until": selection.until}
     with closing(connect(lake, flag_views=False, records_since=since)) as connection, translated_errors(lake):
-        return connection.sql(_VERSIONS_QUERY, params=parameters).to_arrow_table()
+        return connection.sql(_VERSIONS_QUERY, params=parameters).to_arrow_table().combine_chunks()
 
 
 def _group_by_outcome(records: pa.Table) -> tuple[pa.Table, Integers]:
@@ -209,18 +209,20 @@ def _under_all_flags(outcomes: pa.Table, numbers: Integers, is_selected: Boolean
     one flag may assign users and the other conversations. `numbers` are hashes of the values before any correction.
     """
     has_flag = _has_flag(outcomes)
-    has_id = to_mask(outcomes["event_id"].combine_chunks().is_valid())
+    has_id = is_set(outcomes["event_id"].is_valid())
     names = hash_rows(hash_texts(outcomes["event"]), to_microseconds(outcomes["event_time"]))
     identity = hash_subjects(outcomes["event_id"], names)
     units = hash_texts(outcomes["unit_id"])
 
     flags = DictionaryColumn.encode(outcomes["flag_key"]).codes
-    is_added = np.zeros(len(outcomes), bool)
+    is_source = is_selected & has_flag
+    others = np.flatnonzero(~is_selected & has_flag)
+    result = is_selected.copy()
     for key in (hash_rows(identity, units, numbers * ~has_id), hash_rows(identity, units * ~has_id, numbers)):
-        selected = is_selected & has_flag
-        is_in_selected_flag = np.isin(hash_rows(key, flags), hash_rows(key, flags)[selected])
-        is_added |= has_flag & np.isin(key, key[selected]) & ~is_in_selected_flag
-    return is_selected | is_added
+        key_in_flag = hash_rows(key, flags)
+        is_in_same_flag = is_set(pc.is_in(key_in_flag[others], pa.array(key_in_flag[is_source])))
+        result[others] |= is_set(pc.is_in(key[others], pa.array(key[is_source]))) & ~is_in_same_flag
+    return result
 
 
 def _may_have_lost_attributes(

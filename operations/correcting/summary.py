@@ -6,7 +6,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from contracts.wire.positions import Position, format_position
-from operations.correcting.changes import OutcomeFields, names_of
+from contracts.wire.spellings import find_number
+from operations.correcting.changes import OutcomeFields
 from operations.correcting.decisions import DECISION_MEANINGS, RESOLVED_CODES, CorrectionDecision, DecisionCode
 
 _MAX_NAMED: Final = 10_000  # outcomes per decision and problem
@@ -85,8 +86,7 @@ def _name_outcome(position: Position, outcome: OutcomeFields) -> dict[str, Any]:
 
 
 def _read_number(outcome: OutcomeFields, name: str) -> float:
-    names = names_of(name, outcome)
-    return outcome[names[0]] if names else 0.0
+    return find_number(outcome, name) or 0.0
 
 
 def _round(total: float) -> float | None:

@@ -91,7 +91,7 @@ def test_the_repair_on_the_page_works(bootstrap, tmp_path):
     rehearse(Terminal(tmp_path, environment(deployment.settings)), exchanges("Repair wrong numbers", docs("operating")))
     deployment.read_to_end()
     spend = """SELECT round(sum("values"['estimatedCost']), 9) AS spend FROM events_once WHERE flag_key = 'answer'"""
-    assert run_json(deployment, "query", spend) == [{"spend": 0.9}]
+    assert run_json(deployment, "query", spend) == {"spend": 0.9}
 
     # the history has the options for an undo
     _, options = deployment.evidence("dlq", "history").stdout.split("corrected  80  cents  ")
@@ -133,4 +133,4 @@ def test_a_killed_command_scales_each_outcome_once(bootstrap, tmp_path):
     deployment.read_to_end()
     costs = """SELECT "values"['estimatedCost'] AS cost, count(*) AS outcomes FROM events_once
                WHERE kind = 'outcome' GROUP BY ALL"""
-    assert run_json(deployment, "query", costs) == [{"cost": 0.015, "outcomes": 40_000}]
+    assert run_json(deployment, "query", costs) == {"cost": 0.015, "outcomes": 40_000}

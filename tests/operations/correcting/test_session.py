@@ -26,7 +26,7 @@ OTHER_FLAG = FLAG.replace("route\n", "other\n").replace("route_test", "other_tes
 
 
 class Scene:
-    """A lake with two flags, whose outcomes from 10:00 to 11:00 are corrected. It is its own producer."""
+    """A lake with two flags, whose outcomes from 10:00 to 11:00 are corrected. It stands in for Kafka too."""
 
     def __init__(self, root, flag=FLAG):
         self.root = root
@@ -64,7 +64,7 @@ class Scene:
 
     def correct(self, *changes, work=True, **options):
         """Return the number of outcomes by decision."""
-        self.summary = self.session(*changes, **options).run(self).as_json(dry_run=False)
+        self.summary = self.session(*changes, **options).run(self.send).as_json(dry_run=False)
         if work:
             self.work()
         return {group["decision"]: group["outcomes"] for group in self.summary["decisions"]}
@@ -78,15 +78,13 @@ class Scene:
                    ORDER BY unit_id, flag_key, event_time, 1"""
         return [cost for (cost,) in self.ask(query)]
 
-    def send(self, record):
-        if self.sendable <= 0:
-            raise KafkaUnavailable("no answer")
-        self.sendable -= 1
-        self.headers[len(self.lab.logs["outcomes"])] = record.headers
-        self.lab.publish("outcomes", record.value)
-
-    def flush(self, _give_up):
-        pass
+    def send(self, messages):
+        for message in messages:
+            if self.sendable <= 0:
+                raise KafkaUnavailable("no answer")
+            self.sendable -= 1
+            self.headers[len(self.lab.logs["outcomes"])] = message.headers
+            self.lab.publish("outcomes", message.value)
 
     def __getattr__(self, name):
         return getattr(MemoryReader({"outcomes": {0: self._records()}}), name)
@@ -254,7 +252,7 @@ def test_another_change_waits_until_the_lake_has_the_last_correction(scene):
 def test_only_one_of_two_concurrent_commands_sends(scene):
     scene.publish(paid("a"))
     with pytest.raises(EvidenceError, match="another correction is running"):
-        scene.session().run(scene, lambda *_: scene.correct(work=False))
+        scene.session().run(scene.send, lambda *_: scene.correct(work=False))
     assert len(scene.lab.logs["outcomes"]) == 2
 
 
