@@ -69,7 +69,7 @@ REPLAYED_HEADER: Final = "evidence.dlq.replayed"
 CHANGED_HEADER: Final = "evidence.changed"
 """What a replay corrected in the record, as JSON: `{"set": {"flagKey": "route"}, "shift": "-3600s"}`."""
 
-CORRECTED_HEADER: Final = "evidence.corrected"
+CORRECTED_HEADER: Final = "evidence.corrects"
 """The header of a record from `evidence correct`, with the position of the record that it replaces."""
 
 _DLQ_HEADER_PREFIXES: Final = ("__dlq.errors.", "evidence.dlq.")

@@ -18,6 +18,9 @@ without a version is the oldest.
 MIN_TIME_VERSION: Final = 1e9
 """A version from here on is a Unix time, and not a counter."""
 
+CORRECTED_MARKER: Final = "evidence.corrected"
+"""Marks a version from `evidence correct`. If it joins no fact, that is no problem: only its original may be one."""
+
 SEQUENCE_MARKER: Final = "evidence.sequence"
 """The sequence number that orders changes of a database row with the same timestamp.
 

@@ -7,13 +7,13 @@ from operator import attrgetter, itemgetter
 from sys import intern
 from typing import Any, Final, assert_never
 
-from contracts.dead_letters import CORRECTED_HEADER, REPLAYED_HEADER
+from contracts.dead_letters import REPLAYED_HEADER
 from contracts.durations import Duration, Instant
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
 from contracts.times import parse_time
-from contracts.wire.markers import UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.wire.markers import CORRECTED_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.wire.route_settings import read_settings, step_models
 from contracts.wire.spellings import find_number
 from operations.audit.events import AuditedEvent
@@ -286,7 +286,7 @@ def aggregate(metric: Metric, numbers: Sequence[float]) -> float:  # noqa: C901 
 
 def _is_dead_letter(event: AuditedEvent, reason: str, contract: Contract) -> bool:
     """Return whether an unjoined event needs a person: no replay, correction or feedback, nor one that may count."""
-    if CORRECTED_HEADER in dict(event.headers):
+    if CORRECTED_MARKER in event.values:
         return False
     if reason == "late":
         return REPLAYED_HEADER not in dict(event.headers) and VERSION_MARKER not in event.values

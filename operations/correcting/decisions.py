@@ -13,7 +13,7 @@ from typing import Final, Literal, NamedTuple
 
 from contracts.wire.positions import BLOCK_SIZE, Position
 from operations.correcting.changes import OutcomeFields, apply_changes
-from operations.correcting.stored import NO_VERSION, Obstacle, StoredOutcome, StoredVersion, next_version
+from operations.correcting.stored import Obstacle, StoredOutcome, StoredVersion
 from sinks.correction_ledger import CorrectionBatch, NumberChange
 
 DecisionCode = (
@@ -27,7 +27,7 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "unread": "not in the lake yet; run this again after the workers' next checkpoint",
     "waiting": "its last correction is not in the lake yet; run this again after the workers' next checkpoint",
     "scaled": "scaled by another factor already; undo that first, see: evidence dlq history",
-    "no_original": "corrected before, but the lake no longer has its original",
+    "no_original": "corrected before, but the lake has lost its original or that history",
     "overflow": "the result is too large for a number",
     "refused": "its correction would be rejected",
     "own_time": "a database row, or a moved version; correct it at its source",
@@ -38,8 +38,6 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
 
 RESOLVED_CODES: Final[frozenset[DecisionCode]] = frozenset({"send", "done", "unchanged"})
 """Decisions that leave nothing to fix."""
-
-_FIRST_CORRECTION: Final = next_version(NO_VERSION)
 
 
 class CorrectionDecision(NamedTuple):
@@ -126,18 +124,17 @@ class CorrectionJudge:
     def _read_history(self, versions: Sequence[Sequence[StoredVersion]]) -> _History | None:
         """Return the history of an outcome, given the copies of each version. None if its beginning was deleted."""
         first = versions[0][-1]
-        if first.version == _FIRST_CORRECTION:
+        if first.is_from_command:
             return None
 
         history = _History(first.fields, in_force=(), replaced=())
         for copies, (*_, newer) in pairwise(versions):
-            batch = self._find_batch(copies)
-            if batch is not None and newer.version == next_version(copies[-1].version):
-                history = _after_command(history, batch.command.changes, is_undo=batch.command.is_undo)
-            elif newer.version == _FIRST_CORRECTION:
-                return None
-            else:
+            if not newer.is_from_command:
                 history = _History(newer.fields, history.in_force, replaced=history.in_force)
+            elif batch := self._find_batch(copies):
+                history = _after_command(history, batch.command.changes, is_undo=batch.command.is_undo)
+            else:
+                return None
         return history
 
     def _find_batch(self, copies: Sequence[StoredVersion]) -> CorrectionBatch | None:

@@ -13,7 +13,7 @@ from contracts.errors import SettingsError, TopicsUnfit
 from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.text.lookalikes import closest_name
-from contracts.wire.markers import VERSION_MARKER
+from contracts.wire.markers import CORRECTED_MARKER, VERSION_MARKER
 from contracts.wire.partitioners import murmur2_partition
 from contracts.wire.positions import PositionSet, format_position
 from contracts.wire.spellings import call_field
@@ -117,7 +117,9 @@ class CorrectionSession:
         counted = [outcome.records[-1] for outcome in outcomes]
         decisions = [*map(judge.decide, outcomes)]
         values = {
-            index: _encode(decision.fields | {VERSION_MARKER: next_version(counted[index].version)})
+            index: _encode(
+                decision.fields | {VERSION_MARKER: next_version(counted[index].version), CORRECTED_MARKER: 1}
+            )
             for index, decision in enumerate(decisions)
             if decision.fields is not None
         }
@@ -139,7 +141,7 @@ class CorrectionSession:
         for index, partition in enumerate(murmur2_partition(units, partitions).tolist()):
             if index in deleted:
                 continue
-            position, _, fields = counted[index]
+            position, fields = counted[index].position, counted[index].fields
             summary.add(position, fields, decisions[index])
             if decisions[index].code == "send":
                 corrected.add(position)

@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 from contracts.durations import Duration, Instant
 from contracts.flags import Contract
 from contracts.wire.columns import TIMESTAMP
-from contracts.wire.markers import DELETED_MARKER, VERSION_MARKER
+from contracts.wire.markers import CORRECTED_MARKER, DELETED_MARKER, VERSION_MARKER
 from contracts.wire.positions import Position
 from operations.correcting.changes import OutcomeFields
 from operations.correcting.selection import OutcomeSelection
@@ -63,6 +63,8 @@ class StoredVersion(NamedTuple):
     version: float
     fields: OutcomeFields
     """With the outcome's time, and without the version."""
+    is_from_command: bool
+    """Whether `evidence correct` has published it."""
 
 
 class StoredOutcome(NamedTuple):
@@ -260,7 +262,8 @@ def _to_versions(records: pa.Table) -> list[StoredVersion]:
         if not fields["flagKey"]:
             del fields["flagKey"]
         version = max(fields.pop(VERSION_MARKER), 0) if VERSION_MARKER in fields else NO_VERSION
-        versions.append(StoredVersion(position, version, fields))
+        is_from_command = fields.pop(CORRECTED_MARKER, None) is not None
+        versions.append(StoredVersion(position, version, fields, is_from_command))
     return versions
 
 

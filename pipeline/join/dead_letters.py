@@ -20,24 +20,26 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.dead_letters import CORRECTED_HEADER, REPLAYED_HEADER
+from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract
+from contracts.wire.markers import CORRECTED_MARKER
 from pipeline.join.corrections import has_version
 from pipeline.join.fates import LATE, NO_EXPOSURE
-from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask
+from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask
 
 
 def needs_dead_letter(events: pa.Table, fate: npt.NDArray[np.int8], contracts: Mapping[str, Contract]) -> Booleans:
     """Return which of these unjoined events become dead letters. `contracts` are by version."""
-    is_late = (fate == LATE) & ~_has_header(events, REPLAYED_HEADER) & ~has_version(events)
+    is_late = (fate == LATE) & ~_is_replayed(events) & ~has_version(events)
     is_orphan = (fate == NO_EXPOSURE) & ~_may_count_later(events, contracts) & ~_is_feedback(events, contracts)
-    return np.asarray((is_late | is_orphan) & ~_has_header(events, CORRECTED_HEADER))
+    is_from_command = to_mask(map_lookup(events["values"], CORRECTED_MARKER).is_valid())
+    return np.asarray((is_late | is_orphan) & ~is_from_command)
 
 
-def _has_header(events: pa.Table, name: str) -> Booleans:
+def _is_replayed(events: pa.Table) -> Booleans:
     headers = events["headers"].combine_chunks()
-    is_mark = to_mask(pc.equal(pc.list_flatten(headers).field("key"), name))
+    is_mark = to_mask(pc.equal(pc.list_flatten(headers).field("key"), REPLAYED_HEADER))
     event_of_header = pc.list_parent_indices(headers).to_numpy()
     return np.isin(np.arange(len(events)), event_of_header[is_mark])
 

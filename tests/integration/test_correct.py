@@ -77,7 +77,7 @@ def read_results(deployment):
     tables = deployment.home / "tables"
     run_json(deployment, "export", "tables", "--to", str(tables))
     results = {flag: run_json(deployment, "readout", flag)["metrics"] for flag in ("answer", "search")}
-    for table in ("model_calls", "requests", "unit_metrics"):
+    for table in ("model_calls", "requests", "unit_metrics", "record_problems"):
         rows = duckdb.read_parquet(f"{tables}/{table}/**/*.parquet")
         results[table] = rows.order("ALL").fetchall()
     return results

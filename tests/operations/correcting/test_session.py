@@ -18,7 +18,7 @@ from tests.support.dead_letters.lakes import lab_on_disk
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.pipeline.lab import FLAG, NOON, arrived, contract, exposure, outcome, unit_event
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 MIDNIGHT = NOON - 12 * HOUR
 CENTS = "cost=0.01"
@@ -334,6 +334,13 @@ def test_closed_outcomes_that_have_lost_the_attribute_are_named(tmp_path):
     scene.publish(paid("a", attributes={"release": "7", "plan": "free"}), close=True)
     assert scene.correct(attributes={"release": "7"}) == {"attribute": 1}
     assert scene.correct(attributes={"plan": "paid"}) == {}
+
+
+def test_an_outcome_is_not_scaled_again_if_the_history_is_lost(scene):
+    scene.publish(paid("a"))
+    scene.correct()
+    scene.lab.storage.delete(*scene.lab.storage.list("replays"))
+    assert scene.correct() == {"no_original": 1}
 
 
 def test_a_misspelt_field_is_refused(scene):
