@@ -10,12 +10,13 @@ import pyarrow.compute as pc
 
 from contracts.durations import HOUR
 from contracts.flags import ROUTE_DIMENSIONS
+from contracts.wire.markers import CORRECTED_MARKER
 from contracts.wire.positions import PositionSet
 from export.digests import digest_of
 from export.specs import FACTS, PROBLEMS, TableSpec
 from sinks.committing.manifest import FileRef
 from sinks.folders import Folder
-from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
+from sinks.formats.arrays import DictionaryColumn, Integers, map_lookup, to_microseconds
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.formats.tables import read_table_file
 from sinks.formats.version_1 import missing_fact_values
@@ -60,14 +61,15 @@ class FileRows:
     def _read_problems(self, file: FileRef) -> Iterator[dict[str, pa.ChunkedArray]]:
         if not self._may_have_problems(file):
             return
-        for stored in read_table_file(
-            self._storage, file, [*PROBLEMS.columns, "reason", "mismatched", "is_dead_letter"]
-        ):
+        names = [*PROBLEMS.columns, "reason", "mismatched", "is_dead_letter"]
+        for stored in read_table_file(self._storage, file, [*names, "values"] if file.table == "unjoined" else names):
             if file.table == "events":
                 rows = stored.filter(stored["mismatched"])
                 problem = pa.repeat("variation_mismatch", len(rows))
             else:
                 rows = stored.filter(~pc.field("reason").isin(["duplicate", "rerouted"]))
+                if file.table == "unjoined":
+                    rows = rows.filter(map_lookup(rows["values"], CORRECTED_MARKER).is_null())
                 problem = rows["reason"]
 
             if len(rows):
