@@ -9,6 +9,8 @@ cannot tell such an outcome from one with a wrong unit ID. Readouts can, because
 
 Nor does feedback that names its request need a person, since a user may rate an answer at any time. A call outcome
 does: it comes right after its exposure, so that exposure is lost.
+
+A record from `evidence correct` never needs a person. If it lacks its exposure, its original has the dead letter.
 """
 
 from collections.abc import Mapping
@@ -21,16 +23,18 @@ import pyarrow.compute as pc
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract
+from contracts.wire.markers import CORRECTED_MARKER
 from pipeline.join.corrections import has_version
 from pipeline.join.fates import LATE, NO_EXPOSURE
-from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask
+from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask
 
 
 def needs_dead_letter(events: pa.Table, fate: npt.NDArray[np.int8], contracts: Mapping[str, Contract]) -> Booleans:
     """Return which of these unjoined events become dead letters. `contracts` are by version."""
     is_late = (fate == LATE) & ~_is_replayed(events) & ~has_version(events)
     is_orphan = (fate == NO_EXPOSURE) & ~_may_count_later(events, contracts) & ~_is_feedback(events, contracts)
-    return np.asarray(is_late | is_orphan)
+    is_from_command = to_mask(map_lookup(events["values"], CORRECTED_MARKER).is_valid())
+    return np.asarray((is_late | is_orphan) & ~is_from_command)
 
 
 def _is_replayed(events: pa.Table) -> Booleans:
