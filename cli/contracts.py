@@ -23,7 +23,7 @@ from contracts.releases.planned_flags import PlannedFlag
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from contracts.yaml.lines import read_yaml
-from operations.schemas import event_schema, flag_file_schema, source_file_schema
+from operations.schemas import event_schema, flag_file_schema, source_file_schema, unassigned_request_schema
 from operations.source_directory import source_texts
 from operations.source_files.fields import Texts, check_sources, is_source_file
 from pipeline.flag_files.directory import FlagFiles, find_nested_files, load_contracts, read_flag_files, read_flag_texts
@@ -154,7 +154,7 @@ def _has_effect(change: ContractChange, effect: Literal["epoch", "restart", "bre
 @contracts_app.command("schema")
 def schema(
     name: Annotated[
-        Literal["exposure", "outcome", "guardrail", "flag-file", "source-file", "signal"],
+        Literal["exposure", "outcome", "guardrail", "unassigned-request", "flag-file", "source-file", "signal"],
         typer.Argument(help="The schema to print."),
     ],
     any_flag: Annotated[
@@ -169,6 +169,8 @@ def schema(
         document = flag_file_schema()
     elif name == "source-file":
         document = source_file_schema()
+    elif name == "unassigned-request":
+        document = unassigned_request_schema()
     elif name == "signal":
         document = Signal.json_schema()
     else:

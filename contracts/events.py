@@ -33,7 +33,7 @@ from contracts.durations import Instant
 from contracts.times import MIN_TIME, format_time, parse_time
 from contracts.wire.columns import Kind
 from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
-from contracts.wire.markers import CALLS_FIELD
+from contracts.wire.markers import CALLS_FIELD, GATEWAY_MARKER
 
 HEARTBEAT_EVENT: Final = "ai_heartbeat"
 UNNAMED: Final = "none"
@@ -44,6 +44,12 @@ HEARTBEAT_UNIT_PREFIX: Final = "flag:"
 
 Its unit ID is this prefix followed by the flag key.
 """
+
+UNASSIGNED_EVENT: Final = "ai_unassigned_request"
+"""The name of an `UnassignedRequest`. As a call outcome without a flag, it would count for every flag of its unit."""
+
+ANONYMOUS_UNIT_PREFIX: Final = "request:"
+"""A request without a user has this prefix and its own ID as its unit ID. One fixed ID would fill a partition."""
 
 Name = Annotated[str, StringConstraints(min_length=1, max_length=MAX_NAME_LENGTH)]
 UnitId = Annotated[str, StringConstraints(min_length=1, max_length=MAX_UNIT_ID_LENGTH)]
@@ -134,6 +140,11 @@ class ListedCall(BaseModel):
     cached_input_tokens: float | None = Field(None, description="The input tokens that were read from a cache.")
     output_tokens: float | None = Field(None, description="All output tokens, including reasoning.")
     estimated_cost: float | None = Field(None, description="What the call cost.")
+    repeats: Name | None = Field(
+        None,
+        description="If an inner run has recorded this call too: that run's eventId, a slash, and the call's position "
+        "among that run's calls, from 1.",
+    )
 
 
 ListedCalls = Annotated[list[ListedCall], Field(max_length=MAX_LISTED_CALLS)]
@@ -228,6 +239,45 @@ class Outcome(_Event):
     def metrics(self) -> dict[str, bool | float]:
         """The metrics by their wire name."""
         return self.__pydantic_extra__
+
+
+class RequestAttributes(BaseModel):
+    """The route that ran, and any other attributes."""
+
+    model_config = ConfigDict(strict=True, frozen=True, extra="allow", alias_generator=to_camel, defer_build=True)
+
+    __pydantic_extra__: dict[Name, str]
+
+    model_route: Name | None = Field(None, description="The model that answered, or failed.")
+    prompt_version: Name | None = Field(None, description="The prompt that ran.")
+    retrieval_profile: Name | None = Field(None, description="The retrieval that ran.")
+    settings: str | None = Field(None, description="Other route settings, as JSON text.")
+    error_type: Name | None = Field(None, description=_ERROR_TYPE)
+
+
+class UnassignedRequest(Outcome):
+    """A request that no flag has assigned, dated at its start. It stands for an exposure and its call outcome."""
+
+    model_config = ConfigDict(json_schema_extra=_METRICS_NAMED, allow_inf_nan=False)
+
+    event: Literal["ai_unassigned_request"]
+    flag_key: None = None
+    experiment_key: None = None
+    variation: None = None
+    unit_id: UnitId = Field(description="The user; without one, `request:` and the request's ID. The message's key.")
+    user_request_id: Name | None = Field(None, description="The request; its agent steps and retries share it.")
+    attributes: RequestAttributes | None = None  # type: ignore[assignment]
+
+    failed: bool | None = Field(None, description="Whether the request failed.")
+    cancelled: bool | None = Field(None, description="Whether it was cancelled before its answer was complete.")
+    fallback_used: bool | None = Field(None, description="Whether a fallback ran.")
+    latency_ms: float | None = Field(None, description="How long the request took.")
+    input_tokens: float | None = Field(None, description="All input tokens, including cached tokens.")
+    output_tokens: float | None = Field(None, description="All output tokens, including reasoning.")
+    estimated_cost: float | None = Field(None, description="What all its calls cost.")
+    is_from_gateway: bool | None = Field(
+        None, alias=GATEWAY_MARKER, description="Whether a gateway has logged it, so that it may repeat a client's run."
+    )
 
 
 class Guardrail(_Event):

@@ -80,7 +80,7 @@ EVENTS: Final = TableSpec(
     | _event_columns("error_type listed_calls"),
     is_daily=True,
     order=("flag_key", "kind", "event_time"),
-    version=3,
+    version=4,
 )
 
 REQUESTS: Final = TableSpec(
@@ -94,7 +94,7 @@ REQUESTS: Final = TableSpec(
     | _columns(pa.int64(), "input_tokens output_tokens")
     | _event_columns("attributes segments")
     | {"model_calls": pa.int64(), "error_type": pa.string()}
-    | {"time_to_first_token_ms": pa.float64(), "cached_input_tokens": pa.int64()},
+    | {"time_to_first_token_ms": pa.float64(), "cached_input_tokens": pa.int64(), "state": pa.string()},
     is_daily=True,
     order=("flag_key", "requested_at"),
     version=3,
@@ -110,7 +110,8 @@ MODEL_CALLS: Final = TableSpec(
     | {"latency_ms": pa.float64()}
     | _columns(pa.int64(), "input_tokens cached_input_tokens output_tokens")
     | {"cost": pa.float64()}
-    | _event_columns("attributes"),
+    | _event_columns("attributes")
+    | {"states": pa.map_(pa.string(), pa.string())},
     is_daily=True,
     order=("called_at",),
     version=2,

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from pydantic.json_schema import GenerateJsonSchema
 
-from contracts.events import MODELS, UNIT_ALONE
+from contracts.events import MODELS, UNIT_ALONE, UnassignedRequest
 from contracts.flag_files.fields import FlagFile
 from contracts.flag_files.reader import PROPORTION_AGGREGATES
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook
@@ -61,6 +61,12 @@ def event_schema(kind: Kind, book: ContractBook | None = None) -> Schema:
         schema["properties"] = properties | _metrics(contracts, schema["additionalProperties"])
     digest = hashlib.sha256(",".join(contract.version for contract in contracts).encode()).hexdigest()[:16]
     return {"$schema": _DIALECT, "$id": f"{_BASE}{kind}:{digest}", **schema}
+
+
+def unassigned_request_schema() -> Schema:
+    """Return the schema of the outcome that stands for a request without a variation."""
+    schema: Schema = UnassignedRequest.model_json_schema(by_alias=True, schema_generator=_WithoutFieldTitles)
+    return {"$schema": _DIALECT, "$id": f"{_BASE}unassigned-request", **schema}
 
 
 def flag_file_schema() -> Schema:

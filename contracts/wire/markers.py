@@ -50,5 +50,8 @@ OWN_TIME_MARKERS: Final = (SEQUENCE_MARKER, DELETED_MARKER, MOVED_MARKER)
 CALLS_FIELD: Final = "evidence.calls"
 """The list of an attempt's model calls, in its call outcome. It is no number, so it has a column of its own."""
 
+GATEWAY_MARKER: Final = "evidence.gateway"
+"""Marks a request without a variation that comes from a gateway's log. A client may have recorded the same request."""
+
 UNREADABLE_PREFIX: Final = "evidence.unreadable."
 """Precedes the name of a field whose value was not a number."""

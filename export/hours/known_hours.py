@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cache, cached_property
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -158,18 +158,26 @@ class KnownHours:
 
     @cached_property
     def _rules_by_day(self) -> dict[int, Input]:
-        of_version = {version: checksum_of(replace(rules, planned_since={})) for version, rules in self.rules.items()}
+        of_version = {
+            version: checksum_of(replace(rules, planned_since={}, states=())) for version, rules in self.rules.items()
+        }
         of_list = {
             encoded: {trait.contract_version for trait in decode_traits(encoded)} & of_version.keys()
             for encoded in self._trait_lists
         }
 
+        checksum_of_states = cache(checksum_of)
+
         def checksum_on(day: int, version: str) -> int:
-            """When retention deletes a model's first answer, the next answer changes no later day."""
+            """When retention deletes a model's first answer, the next answer changes no later day.
+
+            A new state changes no earlier day.
+            """
             end_of_day = (day + 1) * DAY
             ages = (max(end_of_day - time, 0) for time in self.rules[version].planned_since.values())
             known_parts_of_day = (min(age, DAY) for age in ages)
-            return of_version[version] + sum(known_parts_of_day)
+            states = tuple(state for state in self.rules[version].states if state[1] < end_of_day)
+            return of_version[version] + sum(known_parts_of_day) + checksum_of_states(states)
 
         return {
             day: Input(sum({checksum_on(day, version) for encoded in lists for version in of_list[encoded]}))

@@ -9,6 +9,9 @@ A *subject* is a hash that related records share, such as an outcome and its cor
 | `REQUEST` | the exposures with one request ID, or else with one trace |
 | `NAMED` | the call outcomes that name a request ID, and its exposures under all flags |
 
+A call outcome without a flag also has the subject `NAMED` that its request would have without a user, in the place of
+`REQUEST`. So a bill that names the user finds a request that does not.
+
 A record without an ID or a version affects only records with the same time, so its subject is marked `CANNOT_LINK`.
 Records that `views.sql` or `corrections.sql` groups together must share a subject; a property test checks that.
 """
@@ -28,6 +31,7 @@ from contracts.durations import DAY, HOUR
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
 from export.rows.request_rules import CallRecords
+from export.rows.unassigned import hash_anonymous_units
 from export.specs import EVENTS
 from sinks.formats.arrays import Booleans, Integers, as_entry_lists, to_microseconds
 from sinks.sql_text import literal, quote_identifier
@@ -159,13 +163,18 @@ class Hasher:
         call_or_row = np.where(calls.names_call, call, hashes["row"])
 
         is_sure = (calls.request_key & IS_REQUEST_ID > 0) & CallMark.NAMES_ROUTE.is_in(read_reported_marks(rows))
-        unit = (units << 2 | 2 | is_sure * IS_SURE_ATTEMPT) * (calls.names_call | hashes["has_version"])
+        has_unit = calls.names_call | calls.is_unassigned | hashes["has_version"]
+        unit = (units << 2 | 2 | is_sure * IS_SURE_ATTEMPT) * has_unit
         named = naming_subjects(calls)
         named[calls.is_exposure & (named > 0)] |= CANNOT_LINK  # only an outcome links the hours of its request
+        request = request_subjects(calls)
+        if (is_flagless := (named > 0) & ~calls.has_flag).any():
+            anonymous = hash_anonymous_units(rows["user_request_id"])
+            request = np.where(is_flagless, SubjectKind.NAMED.subjects(anonymous, calls.named_request), request)
         return Records(
             hour=(to_microseconds(rows["event_time"]) // HOUR).astype(np.uint32),
             content=hashes["content"].astype(np.uint32) | marks.astype(np.uint32),
-            subjects=np.column_stack([hashes["copy"], call_or_row, request_subjects(calls), named]),
+            subjects=np.column_stack([hashes["copy"], call_or_row, request, named]),
             unit=unit.astype(np.uint32),
         )
 
@@ -179,8 +188,9 @@ def naming_subjects(calls: CallRecords) -> Hashes:
 
 
 def find_overused(overused: Hashes, calls: CallRecords) -> tuple[Booleans, Booleans]:
-    """Return two masks: the events whose subject `REQUEST` is overused, and those whose subject `NAMED` is."""
-    return np.isin(request_subjects(calls), overused), np.isin(naming_subjects(calls), overused)
+    """Return two masks: the attempts whose own request is overused, and the events whose subject `NAMED` is."""
+    names_overused = np.isin(naming_subjects(calls), overused)
+    return np.isin(request_subjects(calls), overused) | (names_overused & calls.is_unassigned), names_overused
 
 
 def with_event_columns(rows: pa.RecordBatch) -> pa.RecordBatch:

@@ -11,6 +11,7 @@ from functools import cached_property
 import pyarrow as pa
 
 from contracts.flags import Contract
+from export.rows.unassigned import find_unassigned, is_route_attribute
 from sinks.formats.arrays import DictionaryColumn, list_offsets, map_entries
 
 Names = frozenset[str] | None
@@ -46,6 +47,7 @@ class AttributeFilter:
         if "kind" in rows.column_names:
             is_result = DictionaryColumn.encode(rows["kind"]).where("exposure".__ne__)[row]
             is_kept |= is_result & versions.zip_with(DictionaryColumn.encode(names)).where(self._is_named)
+            is_kept |= find_unassigned(rows)[row] & is_route_attribute(names)
         if is_kept.all():
             return rows
 

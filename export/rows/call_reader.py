@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ import pyarrow.parquet as pq
 
 from contracts.durations import HOUR
 from contracts.errors import EvidenceError
+from contracts.events import UNASSIGNED_EVENT
 from contracts.flags import ROUTE_COLUMNS
 from contracts.metrics.request_fields import ABANDONED_FIELD
 from contracts.times import format_time
@@ -21,11 +23,12 @@ from export.rows.calls import CallPiece, Outcomes
 from export.rows.request_rows import COPIED
 from export.rows.request_rules import NO_FLAG, NUMBERS, CallRecords, Reports, RequestRules, Trait
 from export.rows.shares import Shares
+from export.rows.unassigned import UnitAliases, with_exposure_columns
 from export.specs import EVENTS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
-from unit_metrics.kernel.arrays import NEVER, hash_texts, is_set
+from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set
 from unit_metrics.kernel.bills import pack_tokens
-from unit_metrics.kernel.call_outcomes import OutcomePreference, read_outcome_columns
+from unit_metrics.kernel.call_outcomes import OutcomePreference, durations, read_outcome_columns
 from unit_metrics.kernel.calls import (
     NO_KEY,
     Attempts,
@@ -45,6 +48,8 @@ _READ: Final = [
     *("kind", "event", "event_time", "values", "listed_calls", "fallback_used", "failed", "cancelled", "offset"),
 ]
 _REPEATED: Final = ["flag_key", "variation", "kind", "event", "contract_version", *ROUTE_COLUMNS]
+_UNASSIGNED: Final = 0
+"""The variation of a request without one."""
 
 
 class UnreadableHour(EvidenceError):
@@ -74,18 +79,30 @@ class CallReader:
             shares.add(piece, len(piece.attempts) + len(piece.outcomes), piece.reports["listed_calls"])
         return shares
 
-    def _read_pieces(self, hours: Iterable[int], others: Sequence[int]) -> Iterator[CallPiece]:
+    def _read_pieces(self, hours: Collection[int], others: Sequence[int]) -> Iterator[CallPiece]:
+        aliases = self._find_aliases([*hours, *others])
+        convert = partial(self._convert, aliases)
         units = [np.empty(0, np.int64)]
         for hour in hours:
-            for piece in map(self._convert, self._read_rows(hour, None)):
+            for piece in map(convert, self._read_rows(hour, _READ)):
                 units += [piece.attempts.unit, piece.outcomes.unit]
                 yield piece
 
         active = np.unique(np.concatenate(units)) if others else units[0]
-        for hour in others if len(active) else ():
-            yield from map(self._convert, self._read_rows(hour, active))
+        if not len(active):
+            return
+        active = np.union1d(active, aliases.anonymous[np.isin(aliases.named, active)])
+        for hour in others:
+            yield from map(convert, self._read_rows(hour, _READ, active))
 
-    def _read_rows(self, hour: int, units: Integers | None) -> Iterator[pa.Table]:
+    def _find_aliases(self, hours: Iterable[int]) -> UnitAliases:
+        flagless = self.rules[NO_FLAG]
+        may_have_any = flagless.has_bills and UNASSIGNED_EVENT in flagless.sources
+        columns = ["flag_key", "event", "unit_id", "user_request_id"]
+        pieces = (rows for hour in hours if may_have_any for rows in self._read_rows(hour, columns))
+        return UnitAliases.of(pieces, flagless.sources)
+
+    def _read_rows(self, hour: int, columns: list[str], units: Integers | None = None) -> Iterator[pa.Table]:
         """Yield an hour's events, a row group at a time; only those of some sorted `units`, if given."""
         try:
             content = self.read_hour(hour)
@@ -98,19 +115,24 @@ class CallReader:
                     found = hash_texts(file.read_row_group(group, ["unit_id"], use_threads=False)["unit_id"])
                     is_kept = units.take(units.searchsorted(found), mode="clip") == found
                 if is_kept.any():
-                    rows = file.read_row_group(group, _READ, use_threads=False)
-                    for name in {*_READ}.difference(rows.column_names):  # as in the files of version 0.14.0
+                    rows = file.read_row_group(group, columns, use_threads=False)
+                    for name in {*columns}.difference(rows.column_names):  # as in the files of version 0.14.0
                         rows = rows.append_column(name, pa.nulls(len(rows), EVENTS.columns[name]))
                     yield (rows if is_kept.all() else rows.filter(is_kept)).combine_chunks()
         except (OSError, pa.ArrowInvalid) as error:
             raise UnreadableHour(hour) from error
 
-    def _convert(self, rows: pa.Table) -> CallPiece:
+    def _convert(self, aliases: UnitAliases, rows: pa.Table) -> CallPiece:
+        """Return the attempts and call outcomes among some events. A request without a variation is both."""
+        rows = with_exposure_columns(rows)
         calls = CallRecords(rows)
+        is_unassigned = calls.is_unassigned
         traits = calls.traits()
         time = to_microseconds(rows["event_time"])
-        variation = np.where(calls.has_flag, calls.owner, ANY_VARIATION)
-        events: dict[str, Any] = {"time": time, "unit": calls.unit, "variation": variation}
+        offset = rows["offset"].to_numpy()
+        variation = np.select([calls.has_flag, is_unassigned], [calls.owner, _UNASSIGNED], ANY_VARIATION)
+        owners: dict[str, Any] = {"unit": aliases.resolve(calls.unit), "variation": variation}
+        call_id = np.where(is_unassigned, hash_rows(calls.unit, time, offset), calls.call_id)  # it may have no ID
 
         request_key, named_request = calls.request_key, calls.named_request
         if self.find_overused:  # such attempts are one request only within an hour, and such outcomes name no request
@@ -118,14 +140,15 @@ class CallReader:
             request_key = np.where(is_overused, keys_of_parts(request_key, time // HOUR), request_key)
             named_request = np.where(names_overused, NO_KEY, named_request)
         attempts = Attempts(
-            **events,
+            **owners,
+            time=time,
             arrival=time,
-            call_id=calls.call_id,
+            call_id=call_id,
             request_key=request_key,
             marks=self._read_marks(rows, time),
-            checksum=rows["offset"].to_numpy(),
+            checksum=offset,
         )
-        is_attempt = calls.is_exposure & traits.where(self._is_attempt)
+        is_attempt = is_unassigned | (calls.is_exposure & traits.where(self._is_attempt))
 
         # The rules have chosen each value's source, so all outcomes get one preference.
         counts = calls.reports & traits.map_to_integers(self._sources)
@@ -138,7 +161,12 @@ class CallReader:
             for name, (field, report) in NUMBERS.items()
         }
         lists = pc.if_else(counts & Reports.MODEL_CALLS > 0, rows["listed_calls"], None)
+        is_from_gateway = calls.reports & Reports.GATEWAY > 0
         columns |= {
+            "time": time + durations(columns["latency"]) * is_unassigned,
+            "call_id": call_id,
+            "is_from_client": np.where(is_unassigned, ~is_from_gateway, columns["is_from_client"]),
+            "is_from_gateway": is_from_gateway,
             "cost": known_costs(columns["cost"]),
             "tokens": pack_tokens(columns["input_tokens"], columns["output_tokens"]),
             "is_listed": is_set(lists.is_valid()),
@@ -151,7 +179,7 @@ class CallReader:
             exposures=rows.select(_OF_ATTEMPTS).filter(is_attempt),
             attempts=attempts.at(is_attempt),
             reports=rows.select(TEXTS).append_column("listed_calls", lists).filter(counts > 0),
-            outcomes=Outcomes(**events, **columns).at(counts > 0),
+            outcomes=Outcomes(**owners, **columns).at(counts > 0),
         )
 
     def _read_marks(self, rows: pa.Table, time: Integers) -> Codes:

@@ -16,8 +16,10 @@ from contracts.events import UNNAMED
 from contracts.wire.columns import TIMESTAMP
 from export.rows.calls import TOKEN_COLUMNS, USAGE_COLUMNS, Calls, Outcomes, as_counts
 from export.rows.flag_copies import number_copies, unite_maps
-from export.rows.listed_calls import CALL_SCHEMA, read_listed, start_times
-from export.rows.request_rules import NO_FLAG, RequestRules
+from export.rows.listed_calls import CALL_SCHEMA, may_have_repeats, read_listed, start_times
+from export.rows.request_rules import NO_FLAG, RequestRules, states_at
+from export.rows.shared_calls import MAPS_BY_FLAG, SharedCalls, maps_by_flag
+from export.rows.unassigned import known_units
 from export.specs import MODEL_CALLS
 from sinks.formats.arrays import DictionaryColumn, Integers, as_array, is_run_start, list_offsets
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set, latest_marked_row
@@ -36,14 +38,17 @@ _ENDINGS: Final = ("answered", "abandoned", "failed", "cancelled", *ANSWER_FAULT
 
 def describe_attempts(calls: Calls) -> pa.Table:
     """Return a row for each attempt, and for each outcome that has usage but no attempt."""
-    paired, attempts = calls.paired, calls.attempts
-    columns = _add_up(paired.outcomes, paired.reports["listed_calls"], paired.by_attempt, attempts.marks) | {
+    paired, attempts = calls.with_each_bill_once(), calls.attempts
+    lists = paired.reports["listed_calls"]
+    # Two runs of one request may begin in the same millisecond. These runs are known to be no copies of the other run.
+    is_own_run = is_set(calls.exposures["flag_key"].is_null()) | paired.by_attempt.any(may_have_repeats(lists))
+    columns = _add_up(paired.outcomes, lists, paired.by_attempt, attempts.marks) | {
         "time": attempts.time,
         "event": attempts.call_id,
-        "request": attempts.request_key * attempts.has_request_id,
+        "request": attempts.request_key * (attempts.has_request_id & ~is_own_run),
         "orphan": np.zeros(len(attempts), np.int64),
     }
-    rows = pa.table({name: calls.exposures[name] for name in TEXTS} | columns)
+    rows = _with_texts(calls.exposures, columns, calls.rules)
 
     is_orphan = (calls.attempt < 0) & (calls.outcomes.has_usage | np.asarray(calls.reports["listed_calls"].is_valid()))
     if not is_orphan.any():
@@ -57,7 +62,14 @@ def describe_attempts(calls: Calls) -> pa.Table:
         "request": -outcomes.request_key,
         "orphan": hash_outcomes(outcomes),
     }
-    return pa.concat_tables([rows, pa.table({name: reports[name] for name in TEXTS} | columns)])
+    return pa.concat_tables([rows, _with_texts(reports, columns, calls.rules)])
+
+
+def _with_texts(events: pa.Table, columns: Mapping[str, Any], rules: Mapping[str, RequestRules]) -> pa.Table:
+    texts = {name: events[name] for name in TEXTS}
+    texts["unit_id"] = known_units(events)
+    texts["state"] = states_at(rules, events["contract_version"], columns["time"])
+    return pa.table({**texts, **columns})
 
 
 def hash_outcomes(outcomes: Outcomes) -> Integers:
@@ -67,7 +79,7 @@ def hash_outcomes(outcomes: Outcomes) -> Integers:
     return hash_rows(outcomes.time, np.where(name != 0, name, outcomes.unit), np.nan_to_num(outcomes.cost)) | 1
 
 
-def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table:
+def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules], shared_calls: SharedCalls) -> pa.Table:
     """Return the calls of some rows from `describe_attempts`."""
     merged = _merge_flags(attempts, rules)
     attempt, calls = _divide(merged)
@@ -81,7 +93,7 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table
     marks = DictionaryColumn.encode(pa.array(is_unanswered * CallMark.UNANSWERED.value))
     model = naming.zip_with(reported, marks).map_to_strings(partial(_name_model, rules))
     is_unknown_helper = is_set(calls["is_helper"]) & reported.where(lambda name: name in {None, UNNAMED})
-    shared = merged.select([*_IDS, "variations", "attributes"])
+    shared = merged.select([*_IDS, *MAPS_BY_FLAG, "attributes"])
     if len(attempt) != len(merged) or not is_run_start(attempt).all():
         shared = shared.take(attempt)
 
@@ -92,7 +104,7 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table
         "reported_model": reported.map_to_strings(lambda name: None if name == UNNAMED else name),
         **{name: as_counts(calls[name].to_numpy()) for name in TOKEN_COLUMNS},
     }
-    return pa.table(columns).select(MODEL_CALLS.schema.names)
+    return shared_calls.merge(pa.table(columns), began, ended).select(MODEL_CALLS.schema.names)
 
 
 def _add_up(outcomes: Outcomes, lists: pa.ChunkedArray, by_attempt: RequestMembers, marks: Codes) -> dict[str, Any]:
@@ -132,7 +144,7 @@ def _add_up(outcomes: Outcomes, lists: pa.ChunkedArray, by_attempt: RequestMembe
 
 
 def _merge_flags(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table:
-    """Return one row for each attempt, with the `variations` and `attributes` of all its copies.
+    """Return one row for each attempt, with the `variations`, `states` and `attributes` of all its copies.
 
     Its numbers come from the copy with the most costs and the newest correction. Its IDs, and the names of its models,
     come from the first flag that plans a model, or else from the first flag.
@@ -147,11 +159,11 @@ def _merge_flags(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Ta
     count = int(number.max(initial=-1)) + 1
 
     by_flag = np.argsort(number * (len(ranks) + 1) + flag, kind="stable")
-    with_flag = by_flag[flag[by_flag] > 0]
-    entries = (as_array(attempts[name].take(with_flag)).cast(pa.string()) for name in ("flag_key", "variation"))
-    variations = pa.MapArray.from_arrays(list_offsets(number[with_flag], count), *entries)
+    columns = maps_by_flag(attempts.select(["flag_key", *MAPS_BY_FLAG.values()]).take(by_flag), number[by_flag], count)
     if count == len(attempts) and not attempts["attributes"].null_count:  # nothing to merge, or to replace by {}
-        return attempts.append_column("variations", variations.take(number))
+        for name, maps in columns.items():
+            attempts = attempts.append_column(name, maps.take(number))
+        return attempts
 
     def choose(*merits: np.ndarray) -> Integers:
         """Return each attempt's copy with the highest merits, the first of which counts most."""
@@ -163,7 +175,6 @@ def _merge_flags(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Ta
 
     plans_model = version.zip_with(variation).where(lambda name, own: _name_model(rules, name, own, None) is not None)
     names_model = DictionaryColumn.encode(attempts["model_route"]).where(lambda name: name not in {None, UNNAMED})
-    columns = {"variations": variations}
     columns["attributes"] = unite_maps(attempts["attributes"].take(by_flag), number[by_flag], count)
     for names, rows in (
         ([*_IDS, "contract_version", "variation"], choose(plans_model)),
@@ -179,6 +190,7 @@ def _divide(attempts: pa.Table) -> tuple[Integers, pa.Table]:
     own = {name: pa.array(attempts[name].to_numpy(), from_pandas=True) for name in ("latency_ms", *USAGE_COLUMNS)} | {
         "reported_model": attempts["model_route"],
         "start_ms": pa.nulls(len(attempts)),
+        "repeats": pa.nulls(len(attempts)),
         "is_helper": np.zeros(len(attempts), bool),
         "ending": pa.array(_ENDINGS).take(attempts["ending"]),
         "failed": attempts["failed"],

@@ -12,6 +12,7 @@ from export.rows.calls import CallPiece, Calls
 from export.rows.file_rows import hours_of_rows
 from export.rows.request_rows import request_rows
 from export.rows.request_rules import RequestRules
+from export.rows.shared_calls import SharedCalls
 from export.rows.shares import Shares
 from export.specs import MODEL_CALLS, REQUESTS, TableSpec
 from unit_metrics.kernel.arrays import hash_rows
@@ -23,6 +24,7 @@ def call_tables(
     """Yield each table with its rows of some hours. Read a table's rows before the next table."""
     by_time = Shares[pa.Table](scratch / "attempts", _share_by_time, by_unit.records)
     paired = [np.empty(0, np.int64)]
+    shared: list[SharedCalls] = []
 
     def read_requests() -> Iterator[pa.RecordBatch]:
         for calls in (Calls.of(pieces, rules) for pieces in by_unit):
@@ -30,6 +32,7 @@ def call_tables(
             attempts = describe_attempts(calls)
             attempts = _in_hours(attempts, np.maximum(attempts["time"].to_numpy() // HOUR, 1), hours)
             by_time.add(attempts, 2 * len(attempts), attempts["lists"])  # most have an exposure and an outcome
+            shared.append(SharedCalls.of(attempts))
             del attempts
             requests = request_rows(calls)
             yield from _in_hours(requests, hours_of_rows(requests), hours).to_batches()
@@ -40,7 +43,8 @@ def call_tables(
             del pieces
             if (orphans := attempts["orphan"].to_numpy()).any():  # another flag may have the attempt of such an outcome
                 attempts = attempts.filter(~np.isin(orphans, np.concatenate(paired)))
-            yield from call_rows(attempts, rules).to_batches() if len(attempts) else ()
+            if len(attempts):
+                yield from call_rows(attempts, rules, SharedCalls.concatenate(shared)).to_batches()
 
     requests = read_requests()
     yield REQUESTS, requests

@@ -10,9 +10,9 @@ import pyarrow as pa
 
 from export.rows.request_rules import RequestRules
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
-from unit_metrics.kernel.arrays import Floats, hash_rows, number_hashes
-from unit_metrics.kernel.call_outcomes import CallOutcomes
-from unit_metrics.kernel.calls import NO_KEY, Attempts
+from unit_metrics.kernel.arrays import Floats, hash_rows, is_set, min_by_group, number_hashes
+from unit_metrics.kernel.call_outcomes import CallOutcomes, durations
+from unit_metrics.kernel.calls import NO_KEY, PART_BITS, Attempts
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.kernel.usage import RequestMembers
 
@@ -33,6 +33,7 @@ class Outcomes(CallOutcomes):
     time_to_first_token: Floats
     model_calls: Floats
     is_abandoned: Booleans
+    is_from_gateway: Booleans
     is_listed: Booleans
     version: Integers
 
@@ -67,7 +68,7 @@ class Calls:
     """All attempts and call outcomes that some units have in some hours, under all flags.
 
     An attempt's `unit` stands for its flag, unit and variation. An outcome without a flag appears once for each flag
-    that has the request which it names.
+    that has the request which it names. Requests without a variation count as one further flag.
     """
 
     exposures: pa.Table
@@ -85,6 +86,9 @@ class Calls:
         reports = pa.concat_tables(piece.reports for piece in pieces).unify_dictionaries().combine_chunks()
         attempts = Attempts.followed_by(*(piece.attempts for piece in pieces))
         outcomes = Outcomes.followed_by(*(piece.outcomes for piece in pieces))
+        if outcomes.is_from_gateway.any():
+            is_kept, outcomes = _turn_logs_into_bills(attempts, outcomes)
+            exposures, attempts = exposures.filter(is_kept), attempts.at(is_kept)
         flagless, their_attempts = _pair_flagless(outcomes, attempts, DictionaryColumn.encode(exposures["flag_key"]))
 
         is_bill = outcomes.is_bill
@@ -110,6 +114,30 @@ class Calls:
         reports = self.reports if is_paired.all() else self.reports.filter(is_paired)
         return replace(self, reports=reports, outcomes=outcomes, attempt=attempt)
 
+    def with_each_bill_once(self) -> Calls:
+        """Return the `paired` calls, in which a bill's usage counts in only one run of its request.
+
+        A request may have several runs, such as a flag's answer and a title without a flag. The title's bill repeats
+        the title's call, so it is no further call of the answer. A bill that repeats no call goes to the nearest run.
+        """
+        paired = self.paired
+        sent = self.outcomes.at(self.attempt >= 0)
+        rows = np.flatnonzero(sent.is_bill & sent.has_usage)
+        if not len(rows):
+            return paired
+
+        bills, attempt = sent.at(rows), paired.attempt[rows]
+        bill = number_hashes(hash_rows(bills.unit, bills.time, bills.call_id, bills.request_key, bills.tokens))
+        distance = np.abs(bills.time - durations(bills.latency) - self.attempts.time[attempt])
+        distance += is_set(self.exposures["flag_key"].is_null())[attempt]  # in a tie, the flag's run gets the bill
+        distance[~paired.outcomes.has_usage[rows]] = -1  # it repeats a call
+        surplus = rows[distance > min_by_group(distance, bill, len(rows))[bill]]
+
+        usage = {name: getattr(paired.outcomes, name).copy() for name in Outcomes.USAGE_COLUMNS}
+        for values in usage.values():
+            values[surplus] = np.nan
+        return replace(paired, outcomes=replace(paired.outcomes, **usage))
+
     @property
     def by_attempt(self) -> RequestMembers:
         """Aggregates the outcomes by attempt. All must be `paired`."""
@@ -120,6 +148,17 @@ def as_counts(numbers: Floats) -> pa.Array:
     """Return whole numbers, with null for NaN."""
     is_known = np.abs(numbers) < _MAX_COUNT
     return pa.array(np.where(is_known, numbers, 0).round().astype(np.int64), mask=~is_known)
+
+
+def _turn_logs_into_bills(attempts: Attempts, outcomes: Outcomes) -> tuple[Booleans, Outcomes]:
+    """Make bills of a gateway's requests that a client has recorded too. Also return which attempts remain."""
+    of_clients = attempts.at(np.isin(attempts.call_id, outcomes.call_id[outcomes.is_from_client]))
+    recorded = hash_rows(of_clients.unit, of_clients.request_key >> PART_BITS)
+    is_bill = outcomes.is_from_gateway & (outcomes.request_key != NO_KEY)
+    is_bill &= np.isin(hash_rows(outcomes.unit, outcomes.request_key >> PART_BITS), recorded)
+
+    is_kept = ~np.isin(attempts.call_id, outcomes.call_id[is_bill])
+    return is_kept, replace(outcomes, variation=np.where(is_bill, ANY_VARIATION, outcomes.variation))
 
 
 def _pair_flagless(outcomes: Outcomes, attempts: Attempts, flags: DictionaryColumn) -> tuple[Integers, Integers]:

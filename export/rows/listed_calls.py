@@ -9,7 +9,7 @@ import pyarrow.json
 
 from contracts.durations import HOUR
 from sinks.formats.arrays import Booleans, Integers, as_array, is_run_start
-from unit_metrics.kernel.arrays import Floats, latest_marked_row
+from unit_metrics.kernel.arrays import Floats, is_set, latest_marked_row
 
 _FIELDS: Final = {
     "model": ("reported_model", pa.string()),
@@ -22,6 +22,7 @@ _FIELDS: Final = {
     "cachedInputTokens": ("cached_input_tokens", pa.float64()),
     "outputTokens": ("output_tokens", pa.float64()),
     "estimatedCost": ("cost", pa.float64()),
+    "repeats": ("repeats", pa.string()),
 }
 """The column and the type of each key of a `ListedCall`."""
 
@@ -39,6 +40,19 @@ def count_listed(lists: pa.ChunkedArray) -> Floats:
     if lists.null_count < len(lists):
         counts[np.asarray(lists.is_valid())] = pc.list_value_length(_parse(lists.drop_null()))
     return counts
+
+
+def may_have_repeats(lists: pa.ChunkedArray | pa.Array) -> Booleans:
+    """Return which lists have a call that `repeats` another, without parsing them."""
+    return is_set(pc.match_substring(lists, '"repeats":'))
+
+
+def read_repeats(lists: pa.Array) -> tuple[Integers, pa.Array]:
+    """Return the number of the list of each call that repeats another, and its `repeats`."""
+    numbers = np.flatnonzero(may_have_repeats(lists))
+    parsed = _parse(lists.take(numbers))
+    names = parsed.flatten().field("repeats")
+    return numbers[pc.list_parent_indices(parsed).to_numpy()][is_set(names.is_valid())], names.drop_null()
 
 
 def read_listed(lists: pa.ChunkedArray, totals: Floats) -> tuple[Integers, pa.Table]:

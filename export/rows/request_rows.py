@@ -10,7 +10,8 @@ from contracts.flags import ROUTE_COLUMNS
 from contracts.wire.columns import TIMESTAMP
 from export.rows.calls import TOKEN_COLUMNS, Calls, as_counts
 from export.rows.listed_calls import count_listed
-from export.rows.request_rules import RequestRules
+from export.rows.request_rules import NO_FLAG, RequestRules, states_at
+from export.rows.unassigned import known_units
 from export.specs import REQUESTS
 from sinks.formats.arrays import DictionaryColumn
 from unit_metrics.kernel.arrays import Floats
@@ -39,7 +40,7 @@ def request_rows(calls: Calls) -> pa.Table:
     version, variation, model, *route = (
         DictionaryColumn.encode(exposures[name]) for name in ("contract_version", "variation", *ROUTE_COLUMNS)
     )
-    rules = DictionaryColumn(version.codes, [calls.rules[name] for name in version.values])
+    rules = DictionaryColumn(version.codes, [calls.rules[name or NO_FLAG] for name in version.values])
     has_drifted = rules.zip_with(variation, model, *route).where(RequestRules.has_drifted)
     final = rules.zip_with(variation, model).take(requests.last_attempt)
     final_marks = DictionaryColumn.encode(pa.array(attempts.marks[requests.last_attempt].astype(np.int64)))
@@ -51,6 +52,10 @@ def request_rows(calls: Calls) -> pa.Table:
     copied = exposures.select(COPIED).take(requests.last_attempt)
     columns = {name: copied[name] for name in COPIED} | {
         "experiment_key": final.map_to_strings(lambda rules, *_: rules.experiment_key),
+        "state": states_at(
+            calls.rules, exposures["contract_version"].take(requests.last_attempt), requests.first_start
+        ),
+        "unit_id": known_units(copied),
         "requested_at": pa.array(requests.first_start, TIMESTAMP),
         "planned_model": final.map_to_strings(RequestRules.planned_model),
         "model": final.zip_with(final_marks).map_to_strings(RequestRules.model_name),

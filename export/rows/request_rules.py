@@ -18,13 +18,14 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY, Instant
-from contracts.events import UNNAMED
+from contracts.events import UNASSIGNED_EVENT, UNNAMED
 from contracts.flag_files.changes import is_shared_change
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flag_files.model_names import model_name_pattern, parse_model
 from contracts.flags import Contract, Route
 from contracts.metrics.request_fields import ABANDONED_FIELD, CALL_FIELDS, COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
-from contracts.wire.markers import DELETED_MARKER
+from contracts.wire.markers import DELETED_MARKER, GATEWAY_MARKER
+from export.rows.unassigned import find_unassigned
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import OutcomePreference, hash_call_ids, outcome_preferences
@@ -56,6 +57,8 @@ class Reports(IntFlag):
     MODEL_CALLS = 256
     """Their number, or their list."""
     ABANDONED = 512
+    GATEWAY = 1024
+    """That a request without a variation comes from a gateway's log."""
 
 
 NUMBERS: Final = {
@@ -114,6 +117,9 @@ class CallRecords:
         for name, bit in _REPORTS_OF_FIELD.items():
             self.reports[~np.isnan(self.events.numbers(name)) & self.events.is_outcome] |= bit.value
         self.reports[is_set(rows["listed_calls"].is_valid())] |= Reports.MODEL_CALLS.value
+        self.is_unassigned = find_unassigned(rows)
+        self.reports[self.is_unassigned] |= Reports.OTHER.value
+        self.reports[self.is_unassigned & (self.events.numbers(GATEWAY_MARKER) > 0)] |= Reports.GATEWAY.value
 
         self.is_call: Booleans = self.is_exposure | (self.reports > 0)
         self.unit = hash_texts(rows["unit_id"])
@@ -127,7 +133,7 @@ class CallRecords:
         self.names_call: Booleans = has_flag & (self.is_call | is_from_client | is_deleted)
         """Also true of a deletion or correction that reports nothing, since it takes away what its original reports."""
         keys = read_request_keys(rows)
-        self.request_key: Integers = np.where(self.is_exposure, keys, NO_KEY)
+        self.request_key: Integers = np.where(self.is_exposure | self.is_unassigned, keys, NO_KEY)
         is_found_by_request = self.is_call & (keys & IS_REQUEST_ID > 0) & ~(is_from_client & has_flag)
         self.named_request: Integers = np.where(is_found_by_request, keys, NO_KEY)
         """The `userRequestId` of an exposure, or of an outcome that may need it to find its exposure."""
@@ -176,6 +182,10 @@ class RequestRules:
     """For the name of each outcome, the `Reports` that count."""
     planned_since: Mapping[str, Instant] = field(default_factory=dict)
     """When each variation's planned model first answered in the experiment."""
+    states: Sequence[tuple[str, Instant]] = ()
+    """Each state of the experiment with its start, by the newest version of the flag file."""
+    has_bills: bool = False
+    """Whether a gateway logs calls without a flag. Only the rules of `NO_FLAG` tell."""
 
     def classify_model(self, variation: str, model: str | None, settings: str | None) -> CallMark:
         declared = [routes[0] for routes in self.planned.values() if routes[0].model_pattern]
@@ -246,20 +256,41 @@ def read_rules(
         answers_of_version[answer.contract_version].append(answer)
 
     call_events = {DEFAULT_CALL_EVENT, *(each.call_event for versions in experiments.values() for each in versions)}
-    flagless = call_events.intersection(trait.event for trait in traits_of_version[NO_FLAG])
-    rules = {NO_FLAG: RequestRules(None, {}, frozenset(), dict.fromkeys(sorted(flagless), sum(Reports)))}
+    flagless = [trait for trait in traits_of_version[NO_FLAG] if trait.event in {*call_events, UNASSIGNED_EVENT}]
+    flagless_sources = dict.fromkeys(sorted(trait.event for trait in flagless), sum(Reports))
+    has_bills = any(trait.event in call_events or trait.reports & Reports.GATEWAY for trait in flagless)
+    rules = {NO_FLAG: RequestRules(None, {}, frozenset(), flagless_sources, has_bills=has_bills)}
     for (_, experiment_key), versions in experiments.items():
         used = [trait for version in versions for trait in traits_of_version.get(version.version, ())]
         evaluations = _find_evaluations([trait for trait in used if not trait.reports])
         sources = _find_sources(versions[-1], [trait for trait in used if trait.reports])
+        states = _states_of(versions[-1])
         for position, version in enumerate(versions):
             planned = _planned_routes(version, versions[:position], versions[position + 1 :])
-            rules[version.version] = RequestRules(experiment_key, planned, evaluations, sources)
+            rules[version.version] = RequestRules(experiment_key, planned, evaluations, sources, states=states)
         planned_since = _find_planned_since(
             rules, chain.from_iterable(answers_of_version[each.version] for each in versions)
         )
         rules |= {each.version: replace(rules[each.version], planned_since=planned_since) for each in versions}
     return rules
+
+
+def states_at(rules: Mapping[str, RequestRules], versions: pa.ChunkedArray, times: Integers) -> pa.DictionaryArray:
+    """Return the experiment's state at each time, given the version of its flag file; null without an experiment."""
+    changes = sorted({0, *(since for own in rules.values() for _, since in own.states)})
+    latest_change = DictionaryColumn(np.searchsorted(changes, times, "right") - 1, changes)
+
+    def state_at(version: str | None, time: Instant) -> str | None:
+        return next((state for state, since in reversed(rules[version or NO_FLAG].states) if since <= time), None)
+
+    return DictionaryColumn.encode(versions).zip_with(latest_change).map_to_strings(state_at)
+
+
+def _states_of(contract: Contract) -> list[tuple[str, Instant]]:
+    """Return an experiment's states. It is `offline` before the first, and always in `ab` if it names none."""
+    if contract.states:
+        return [("offline", 0), *contract.states]
+    return [("ab", 0)] if contract.experiment_key else []
 
 
 def _find_planned_since(rules: Mapping[str, RequestRules], answers: Iterable[FirstAnswer]) -> dict[str, Instant]:
