@@ -96,7 +96,7 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         version = ""
         contracts: Iterable[Contract] = self._book
         try:
-            assigned = resolve_assignment(self._book, flag_key, experiment_key, variation)
+            assigned = resolve_assignment(self._book, event, flag_key, experiment_key, variation)
         except InvalidRecord:
             self.without_contract.append(number)
         else:

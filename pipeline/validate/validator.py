@@ -17,7 +17,7 @@ from pydantic_core import from_json
 
 from contracts.dead_letters import TIMESTAMP_HEADER, RecordNames, RecordRefusal, problem, problems_of, refuse
 from contracts.durations import Duration, Instant
-from contracts.events import Event
+from contracts.events import UNASSIGNED_EVENT, Event
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook, variations_serving
 from contracts.records import Headers, Record, TruncatedValue
 from contracts.times import MAX_TIME, MIN_TIME, epoch_time, parse_time, record_time
@@ -89,7 +89,7 @@ class RecordValidator:
                 "Field required, because the time of the envelope or record is invalid or before the year 2000",
                 "missing",
             )
-        assigned = resolve_assignment(self.book, event.flag_key, event.experiment_key, event.variation)
+        assigned = resolve_assignment(self.book, event.event, event.flag_key, event.experiment_key, event.variation)
         if assigned is not None and assigned[1] != event.variation:
             event = event.model_copy(update={"variation": assigned[1]})
         return self.check_clock(record, time, now_us) or ValidRecord(event, as_sent, envelope, odd)
@@ -105,15 +105,19 @@ class RecordValidator:
 
 
 def resolve_assignment(
-    book: ContractBook, flag_key: str | None, experiment_key: str | None, variation: str | None
+    book: ContractBook, event: str, flag_key: str | None, experiment_key: str | None, variation: str | None
 ) -> tuple[Contract, str] | None:
     """Return the contract and variation of an event, or None if it names no flag, experiment or variation.
 
     An event may give the served value instead of the variation's name, if only one variation serves that value. Raises
-    InvalidRecord if no contract matches.
+    InvalidRecord if no contract matches, or if an event of this name must not have a flag.
     """
     if flag_key is None and experiment_key is None and variation is None:
         return None
+    if event == UNASSIGNED_EVENT:
+        raise invalid_field(
+            "schema_violation", ("event",), f"Input should not be {event} beside a flag; publish an exposure instead"
+        )
     if experiment_key is None:
         contract = book.flags.get(flag_key or "")
         if contract is None:
