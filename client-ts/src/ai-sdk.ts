@@ -185,6 +185,7 @@ function readContent({ type, text, delta, toolName, providerExecuted }: Part, re
 }
 
 function read(part: Part, reply: Reply): void {
+  reply.origin = part;
   const { type, delta, modelId, response, finishReason, usage, providerMetadata } = part;
   for (const block of Array.isArray(part.content) ? [part, ...part.content] : [part]) readContent(block, reply);
   reply.usage.model = modelId || response?.modelId || reply.usage.model;

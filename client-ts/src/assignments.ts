@@ -1,5 +1,6 @@
 /** Assignments: the variation and the route that a flag has chosen for a unit. */
 
+import { noteUndecided } from "./heartbeats.ts";
 import { checkOptions, warnOnce } from "./warnings.ts";
 
 export const ROUTE_FIELDS = ["modelRoute", "promptVersion", "retrievalProfile"];
@@ -76,7 +77,7 @@ export function assignmentOf(
 ): Assignment | undefined {
   checkOptions("assignmentOf()", options, ["unit", "attributes", "segments", "variations"]);
   if (!context?.targetingKey)
-    warnOnce("the context has no targetingKey, so nothing is recorded; set it to the unit's ID");
+    warnOnce("the context has no targetingKey, so nobody is assigned; set it to the unit's ID");
   if (!details || !context?.targetingKey) return undefined;
 
   const { flagKey, variant, reason, value } = details;
@@ -84,7 +85,10 @@ export function assignmentOf(
   if (!isUndecided && !variant)
     warnOnce(`${flagKey} assigns nothing, because the provider names no variant; ${USE_VARIANTS}`);
   else warnIfOneSided(flagKey, isUndecided ? undefined : variant);
-  if (isUndecided || !variant) return undefined;
+  if (isUndecided || !variant) {
+    noteUndecided(flagKey);
+    return undefined;
+  }
 
   const promised = typeof value === "string" ? { modelRoute: value } : value;
   return {

@@ -16,6 +16,8 @@ export interface ListedCall extends Partial<Record<(typeof TOTALS)[number], numb
   ending?: string;
   errorType?: string;
   latencyMs?: number;
+  /** The same call in an inner run. */
+  repeats?: string;
 }
 
 /** Returns a call as the list has it. `ending` is undefined for an answer. */
@@ -32,6 +34,7 @@ export function listCall(reply: Reply, ending: string | undefined, pricing: Pric
     cachedInputTokens: inputTokens === undefined ? undefined : finite(cacheReadTokens ?? 0),
     outputTokens: finite(outputTokens),
     estimatedCost: finite(pricing.costOf(reply)),
+    repeats: reply.repeats,
   };
 }
 

@@ -40,6 +40,14 @@ export interface Exposure extends Route {
   settings: Record<string, string>;
 }
 
+/** The metrics of a run's model calls, and their list. */
+export interface Measurements {
+  metrics: Metrics;
+  calls?: ListedCall[];
+}
+
+export type Attributes = Assignment["attributes"];
+
 const FIELDS = /^(event|eventId|flagKey|experimentKey|unitId|variation|timestamp|attributes|segments)$/;
 
 /** Is told of each invalid optional field. The event is published without that field. */
@@ -94,15 +102,35 @@ export function outcome(
 }
 
 /** Builds the outcome with a run's measurements, without those that are unknown. Its options are valid. */
-export function callOutcome(
-  assignment: Assignment,
-  { metrics, calls }: { metrics: Metrics; calls?: ListedCall[] },
-  options: EventOptions,
+export function callOutcome(assignment: Assignment, measured: Measurements, options: EventOptions): Message {
+  const ignoreOdd = () => {}; // the exposure reports odd fields
+  return encode("outcome", assignment, "ai_model_call", options, measuredFields(measured), ignoreOdd);
+}
+
+/** Builds the one event of a run without any assignment. Its options are valid. */
+export function unassignedRequest(
+  unitId: string,
+  ran: Exposure,
+  measured: Measurements,
+  options: EventOptions & { attributes: Attributes },
+  report: Report,
 ): Message {
+  const errorType = ran.ending === "failed" ? ran.errorType : undefined;
+  const fields = {
+    ...measuredFields(measured),
+    attributes: { ...attributeTexts(options.attributes, report), ...routeAttributes(ran), errorType },
+    failed: ran.ending === "failed" || undefined,
+    cancelled: ran.ending === "cancelled" || undefined,
+    fallbackUsed: ran.fallbackUsed || undefined,
+  };
+  return encode("outcome", unitId, "ai_unassigned_request", options, fields, report);
+}
+
+function measuredFields({ metrics, calls }: Measurements): object {
   const fields: Record<string, unknown> = {};
   for (const name in metrics) if (isValue(metrics[name])) fields[name] = metrics[name];
   fields["evidence.calls"] = calls;
-  return encode("outcome", assignment, "ai_model_call", options, fields, () => {}); // the exposure reports odd fields
+  return fields;
 }
 
 /** Returns false for a metric without a value. Throws for an invalid metric. */
@@ -126,7 +154,7 @@ export function heartbeat(flagKey: string, route: Record<string, string>, report
   return encode("outcome", `flag:${flagKey}`, "ai_heartbeat", {}, { attributes: unlessEmpty(route) }, report);
 }
 
-/** Returns the known parts of a route, as the attributes of a heartbeat. */
+/** Returns the known parts of a route, as attributes. */
 export function routeAttributes({
   modelRoute,
   promptVersion,
@@ -189,18 +217,22 @@ function encode(
   return { kind, key, value: JSON.stringify(body) };
 }
 
-function flagFields({ flagKey, experimentKey, variation, attributes, segments }: Assignment, report: Report): object {
+function attributeTexts(attributes: Attributes, report: Report): Record<string, string> {
   const texts: Record<string, string> = {};
   for (const [name, value] of Object.entries(attributes ?? {})) {
     const attribute = isValue(value) ? String(value) : idText(value);
     if (typeof attribute === "string") texts[name] = attribute;
     else if (value !== undefined && value !== null) report(`the attribute ${name} should be a string`);
   }
+  return texts;
+}
+
+function flagFields({ flagKey, experimentKey, variation, attributes, segments }: Assignment, report: Report): object {
   return {
     flagKey: text(flagKey, "flagKey"),
     experimentKey: optionalText(experimentKey, "experimentKey", report),
     variation: text(variation, "variation"),
-    attributes: unlessEmpty(texts),
+    attributes: unlessEmpty(attributeTexts(attributes, report)),
     // Not optional: without its segments, an excluded unit would count.
     segments: unlessEmpty(segments?.map((name) => text(name, "the name of a segment"))),
   };

@@ -9,7 +9,7 @@ import { watchEndpoints } from "./endpoints.ts";
 import { finishReason } from "./errors.ts";
 import * as events from "./events.ts";
 import { unfinished } from "./exit.ts";
-import { HeartbeatSchedule } from "./heartbeats.ts";
+import { HeartbeatSchedule, takeUndecided } from "./heartbeats.ts";
 import { awaitHeaders, isApiPromise } from "./openai.ts";
 import { type Prices, Pricing } from "./prices.ts";
 import type { Counts, Message, Publisher } from "./publisher.ts";
@@ -22,6 +22,7 @@ import { checkOptions, warnOnce } from "./warnings.ts";
 const FLUSH_MS = 10_000;
 const LONGEST_POLL_MS = 500;
 const EVENT_OPTIONS = ["at", "eventId", "userRequestId", "traceId"];
+const RUN_OPTIONS = ["unitId", "model", "attributes", "traceId", "userRequestId", "allowEmpty"];
 
 export interface EvidenceOptions {
   /** Your own prices, which take precedence over the list prices. */
@@ -36,12 +37,20 @@ export interface EvidenceOptions {
 }
 
 export interface RunOptions {
+  /** The user of a run without an assignment. */
+  unitId?: Id;
+  /** The model of a failed call, unless an assignment promises one. */
+  model?: string;
+  /** They describe the request. An assignment's own attributes take precedence. */
+  attributes?: events.Attributes;
   traceId?: Id;
   /** Runs with the same ID are steps or retries of one request, so use a new UUID for each request. */
   userRequestId?: Id;
   /** Whether an empty answer is normal, as in code completion. By default, a request without output has failed. */
   allowEmpty?: boolean;
 }
+
+type Handler<T> = (run: Run) => T;
 
 type Maybe<T> = T | null | undefined;
 
@@ -75,21 +84,36 @@ export class Evidence {
    * Calls the handler of one request, and passes on its result or error. The run lasts until its streams end.
    *
    * With several assignments, each flag gets a copy of the events. The copies share their IDs, so they can count once.
+   *
+   * Pass undefined if a flag gave no assignment, and begin with the handler if the feature has no flag. Such a run
+   * publishes one `ai_unassigned_request`. Only undefined also gives the heartbeats that verify a rollback.
    */
-  run<T>(assignment: Assignments, handler: (run: Run) => T, options?: RunOptions): T {
-    checkOptions("evidence.run()", options, ["traceId", "userRequestId", "allowEmpty"]);
-    const request: Request = new Request(promisedRoute(assignment), Boolean(options?.allowEmpty), () => {
+  run<T>(assignment: Assignments, handler: Handler<T>, options?: RunOptions): T;
+  run<T>(handler: Handler<T>, options?: RunOptions): T;
+  run<T>(first: Assignments | Handler<T>, second?: Handler<T> | RunOptions, third?: RunOptions): T {
+    if (typeof first === "function") return this.#run([], first, (second as RunOptions) ?? {});
+    return this.#run(asList(first), second as Handler<T>, third ?? {});
+  }
+
+  /** `assignments` has an element for each flag that was asked. */
+  #run<T>(assignments: Maybe<Assignment>[], handler: Handler<T>, options: RunOptions): T {
+    checkOptions("evidence.run()", options, RUN_OPTIONS);
+    const promised = promisedRoute(assignments);
+    promised.modelRoute ??= events.optionalText(options.model, "model", this.#reportOdd);
+    const undecided = assignments.length ? takeUndecided() : [];
+    const request: Request = new Request(promised, Boolean(options.allowEmpty), () => {
       this.#open.delete(request);
       unfinished.requests.delete(request);
-      this.#record(assignment, request, ids);
+      this.#record(assignments, request, ids, options);
+      if (!assignments.every(Boolean)) this.#recordUndecided(undecided, request);
     });
-    const ids = new RunIds(this.#requestIds, request, assignment, options ?? {}, this.#reportOdd);
+    const ids = new RunIds(this.#requestIds, request, assignments, options, this.#reportOdd);
     this.#open.add(request);
     unfinished.requests.add(request);
     this.#keepRunning(request);
 
     const release = request.hold();
-    const inRun: InRun = (action) => this.#current.run(request, action);
+    const inRun: InRun = (action) => this.#current.run(request, () => request.nesting.around(action));
     const onReturn = <V>(value: V) => {
       const followed = followReturned(value, request, inRun);
       release();
@@ -192,31 +216,53 @@ export class Evidence {
     if (!isSent) this.#publisher.warnOfUnsent();
   }
 
-  #record(assignment: Assignments, request: Request, ids: RunIds): void {
-    if (!request.hasRun) {
+  #record(assignments: Maybe<Assignment>[], request: Request, ids: RunIds, { attributes }: RunOptions): void {
+    const assigned = assignments.filter(Boolean);
+    const hasOnlyHelpers = !assigned.length && request.replies.helper.length > 0; // as in a job that embeds texts
+    if (!request.hasRun && !hasOnlyHelpers)
       this.#publisher.skip("not_executed", "use evidence.middleware(), run.answered() or run.executed() in the run");
-      return;
-    }
+    else if (assigned.length) this.#recordAssigned(assigned, request, ids, attributes);
+    else this.#publish(request, () => this.#unassignedRequest(request, ids, attributes));
+  }
+
+  #recordAssigned(assigned: Maybe<Assignment>[], request: Request, ids: RunIds, attributes: events.Attributes): void {
     const at = new Date();
-    let measured: ReturnType<Request["measure"]> | undefined;
-    this.#publish<Assignment>(assignment, (known) => {
+    const { eventId } = ids;
+    let measured: events.Measurements | undefined;
+    request.shareCalls(eventId);
+    this.#publish<Assignment>(assigned, (own) => {
+      const known = attributes ? { ...own, attributes: { ...attributes, ...own.attributes } } : own;
       measured ??= request.measure(this.#pricing);
       this.#heartbeats.noteExposure(known.flagKey, Date.now());
-      const { eventId } = ids;
       const names = ids.end(known);
       return [
         events.exposure(known, request.exposure(), { ...names, eventId, at: request.beganAt }, this.#reportOdd),
         events.callOutcome(known, measured, { eventId: `${eventId}.call`, userRequestId: names.userRequestId, at }),
       ];
     });
-    const isUnassigned = !asList(assignment).every(Boolean);
-    if (isUnassigned && request.ending === "answered") this.#publish(request, () => this.#dueHeartbeats(request));
   }
 
-  #dueHeartbeats(request: Request): Message[] {
-    const route = events.routeAttributes(request.exposure());
-    const flagKeys = this.#heartbeats.takeDue(JSON.stringify(route), Date.now());
-    return flagKeys.map((flagKey) => events.heartbeat(flagKey, route, this.#reportOdd));
+  /** Returns the one event of a run without any assignment, unless inner runs have published all its calls. */
+  #unassignedRequest(request: Request, ids: RunIds, attributes: events.Attributes): Message[] {
+    if (request.removeRepeats()) return [];
+    request.shareCalls(ids.eventId);
+    const ran = request.exposure();
+    ran.modelRoute ??= request.lastModel;
+    const names = ids.end();
+    const options = { ...names, eventId: ids.eventId, at: request.beganAt, attributes };
+    return [events.unassignedRequest(ids.unitOf(names), ran, request.measure(this.#pricing), options, this.#reportOdd)];
+  }
+
+  /** Counts that a flag gave a run no assignment, and publishes the heartbeats that are due. */
+  #recordUndecided(flagKeys: string[], request: Request): void {
+    if (!request.hasRun) return;
+    this.#publisher.skip("no_assignment");
+    if (request.ending !== "answered") return;
+    this.#publish(request, () => {
+      const route = events.routeAttributes(request.exposure());
+      const due = this.#heartbeats.takeDue(JSON.stringify(route), Date.now(), flagKeys);
+      return due.map((flagKey) => events.heartbeat(flagKey, route, this.#reportOdd));
+    });
   }
 
   #skipOutsideRun(): void {

@@ -325,6 +325,7 @@ function hasAny(value: unknown, ...fields: string[]): boolean {
 }
 
 function read(item: Json, reply: Reply): void {
+  reply.origin = item;
   try {
     const isEvent = /^response\./.test(item.type); // of the Responses API; some have the response so far
     const body = isEvent ? (item.response ?? {}) : item;

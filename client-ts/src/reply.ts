@@ -52,6 +52,10 @@ export class Reply {
   /** The response's ID, and the response itself unless it was streamed. */
   id?: string;
   source?: unknown;
+  /** The response, its latest chunk or its error, by which nested runs recognise a call without an ID. */
+  origin?: unknown;
+  /** The same call in an inner run, which has published it. */
+  repeats?: string;
   ending?: Ending;
   isComplete = false;
   failed = false;

@@ -1,13 +1,15 @@
 /** Gives each run the ID of its request. */
 
 import { randomUUID } from "node:crypto";
-import { type Assignment, type Assignments, asList } from "./assignments.ts";
-import { optionalText, type Report, type RequestNames } from "./events.ts";
+import { type Assignment, type Assignments, asList, type Id } from "./assignments.ts";
+import { type Attributes, optionalText, type Report, type RequestNames } from "./events.ts";
 import type { Request } from "./request.ts";
 
 const MAX_BACKOFF_MS = 60_000;
 const MAX_TRACES = 10_000;
 const MAX_FAILURES = 100;
+/** A request without a user has this prefix and its own ID as its unit ID. */
+const ANONYMOUS_UNIT_PREFIX = "request:";
 
 interface Failure {
   requestId: string;
@@ -28,19 +30,22 @@ interface Trace {
 /** The names of a request, as they are published. */
 type Names = { traceId?: string; userRequestId?: string };
 
+/** What a run says of its request besides an assignment. */
+type Caller = RequestNames & { unitId?: Id; attributes?: Attributes };
+
 /** The IDs of one run. Feedback may need them before the run ends. */
 export class RunIds {
   readonly eventId = randomUUID();
   readonly #traces: RequestIds;
   readonly #request: Request;
   readonly #assignments: Assignments;
-  readonly #options: RequestNames;
+  readonly #options: Caller;
   readonly #report: Report;
   /** By trace and assignment. They differ only if the run is a retry under some of its flags. */
   readonly #requestIds = new Map<string, string>();
 
   /** `options` is read anew each time, because a handler may set the IDs once it knows them. */
-  constructor(traces: RequestIds, request: Request, assignments: Assignments, options: RequestNames, report: Report) {
+  constructor(traces: RequestIds, request: Request, assignments: Assignments, options: Caller, report: Report) {
     this.#traces = traces;
     this.#request = request;
     this.#assignments = assignments;
@@ -57,35 +62,48 @@ export class RunIds {
   }
 
   /** Returns the assignments with the IDs of their exposures. Nearly always, all have the same IDs. */
-  byRequest(): [Assignments, Names][] {
+  byRequest(): [Assignments | Id, Names][] {
     const each = asList(this.#assignments).flatMap((one): [Assignment, Names][] => (one ? [[one, this.#of(one)]] : []));
-    const first = each[0]?.[1] ?? this.#given;
+    const first = each[0]?.[1];
+    if (!first) {
+      const names = this.#of(undefined);
+      return [[this.unitOf(names), names]];
+    }
     return each.every(([, ids]) => ids.userRequestId === first.userRequestId) ? [[this.#assignments, first]] : each;
   }
 
-  /** Returns the IDs of the run's events under one flag. The first call decides them. */
-  #of(assignment: Assignment): Names {
+  /** Returns the unit ID of a run without any assignment. Its retries and its feedback get the same ID. */
+  unitOf({ userRequestId }: Names): string {
+    return optionalText(this.#options.unitId, "unitId", this.#report, 1024) ?? ANONYMOUS_UNIT_PREFIX + userRequestId;
+  }
+
+  /** Returns the IDs of the run's events under one flag, or none. The first call decides them. */
+  #of(assignment: Assignment | undefined): Names {
     const { traceId, userRequestId } = this.#given;
     if (userRequestId || !traceId) return { traceId, userRequestId: userRequestId || this.eventId };
 
-    const key = keyOf(traceId, assignment);
+    const key = this.#keyOf(traceId, assignment);
     const requestId = this.#requestIds.get(key) ?? this.#traces.assign(this.eventId, key, this.#request);
     this.#requestIds.set(key, requestId);
     return { traceId, userRequestId: requestId };
   }
 
-  /** Returns the IDs of an exposure of the run, which has just ended. */
-  end(assignment: Assignment): Names {
+  /** Returns the IDs of the run under one flag, or none, when it has just ended. */
+  end(assignment?: Assignment): Names {
     const names = this.#of(assignment);
-    const key = keyOf(names.traceId, assignment);
+    const key = this.#keyOf(names.traceId, assignment);
     const requestId = this.#requestIds.get(key);
     if (requestId) this.#traces.noteEnd(requestId, key, this.#request);
     return names;
   }
-}
 
-function keyOf(traceId: string | undefined, { flagKey, unitId, variation }: Assignment): string {
-  return [traceId, flagKey, unitId, variation].map(String).join("\0");
+  /** Returns what a run and its retry have in common. */
+  #keyOf(traceId: string | undefined, assignment: Assignment | undefined): string {
+    const parts = assignment
+      ? [assignment.flagKey, assignment.unitId, assignment.variation]
+      : [this.#options.unitId, ...Object.entries(this.#options.attributes ?? {}).flat()];
+    return [traceId, ...parts].map(String).join("\0");
+  }
 }
 
 /**

@@ -3,7 +3,8 @@
 import type { Route } from "./assignments.ts";
 import { type ListedCall, listCall, MAX_LISTED_CALLS, totalsOf } from "./bills.ts";
 import { errorType, finishReason, isAbort, isFromModel, isTimeout } from "./errors.ts";
-import type { Exposure, Metrics } from "./events.ts";
+import type { Exposure, Measurements } from "./events.ts";
+import { Nesting } from "./nesting.ts";
 import type { Pricing } from "./prices.ts";
 import { Reply, type Role } from "./reply.ts";
 import { warnOnce } from "./warnings.ts";
@@ -28,6 +29,7 @@ export class Request {
   readonly beganAt = new Date();
   /** The same moment by `performance.now()`, like the other times. */
   readonly startedAt = performance.now();
+  readonly nesting = new Nesting();
   readonly settings: Record<string, string> = {};
   readonly replies: Record<Role, Reply[]> = { step: [], helper: [] };
   /** Whether a middleware sees all model calls, so that any other error is no failed call. */
@@ -49,7 +51,7 @@ export class Request {
   #isProblemListed = false;
   #errorType?: string;
   /** The replies and the calls that gave none, in order. */
-  readonly #calls: Reply[] = [];
+  #calls: Reply[] = [];
   #listedErrors?: WeakSet<object>;
   readonly #promised: Route;
   readonly #allowsEmpty: boolean;
@@ -161,6 +163,7 @@ export class Request {
 
     if (isNew && !isAbort(error, signal)) {
       const failure = new Reply(role, model ?? (role === "step" ? this.route.modelRoute : undefined));
+      failure.origin = error;
       failure.fail(errorType(signal?.aborted ? signal.reason : error));
       this.#append(failure, beganAt);
       if (role === "step") this.#errorType = failure.errorType;
@@ -259,6 +262,7 @@ export class Request {
     clearTimeout(this.#idle);
     this.#onEnd = this.#idle = undefined;
     onEnd?.();
+    this.nesting.end();
     this.#onOver?.();
   }
 
@@ -296,8 +300,31 @@ export class Request {
     return { ...this.route, modelRoute, fallbackUsed: this.fellBack, ending: this.ending, errorType, settings };
   }
 
+  /** The model of the latest step, or else of the latest helper call. */
+  get lastModel(): string | undefined {
+    const last = this.#calls.findLast((reply) => reply.role === "step") ?? this.#calls.at(-1);
+    return last?.usage.model ?? last?.triedModel;
+  }
+
+  /** Marks the calls that inner runs have published, and tells outer runs of the others. Call it before `measure`. */
+  shareCalls(eventId: string): void {
+    for (const reply of this.#calls) reply.repeats = this.nesting.takeOriginal(reply);
+    for (const [index, reply] of this.#calls.entries())
+      if (!reply.repeats) this.nesting.announce(reply, `${eventId}/${index + 1}`);
+  }
+
+  /** Leaves out the calls that inner runs have published. Returns whether these were all its calls. */
+  removeRepeats(): boolean {
+    const hadCalls = this.#calls.length > 0;
+    const repeats = new Set(this.#calls.filter((reply) => this.nesting.takeOriginal(reply)));
+    const isOwn = (reply: Reply) => !repeats.has(reply);
+    this.#calls = this.#calls.filter(isOwn);
+    for (const role of ["step", "helper"] as const) this.replies[role] = this.replies[role].filter(isOwn);
+    return hadCalls && !this.#calls.length;
+  }
+
   /** Returns the metrics of all model calls, and their list unless one call describes the request. */
-  measure(pricing: Pricing): { metrics: Metrics; calls?: ListedCall[] } {
+  measure(pricing: Pricing): Measurements {
     const { modelRoute = "" } = this.route;
     const isUnread = this.#hasUnreadAnswer;
     const isModel = isUnread && (modelRoute === this.#promised.modelRoute || pricing.isKnownModel(modelRoute));
@@ -329,7 +356,7 @@ export class Request {
     if (!first) return this.isCached;
     if (others.length) return others.length < MAX_LISTED_CALLS;
     const { ending } = this;
-    if (first.helper || (first.ending === "cancelled") !== (ending === "cancelled")) return true;
+    if (first.helper || first.repeats || (first.ending === "cancelled") !== (ending === "cancelled")) return true;
     if ((first.ending === "failed" || first.ending === "empty") !== (ending === "failed")) return true;
     return this.fellBack && !this.#answer && !isSameModel(first.model, this.route.modelRoute);
   }

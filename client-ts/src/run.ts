@@ -33,7 +33,7 @@ export class Run {
     this.#ids = ids;
   }
 
-  /** The ID of the run's request, to pass with later feedback. Without an assignment, only a given ID. */
+  /** The ID of the run's request, to pass with later feedback. */
   get userRequestId(): string | undefined {
     return this.#ids.byRequest()[0]?.[1].userRequestId;
   }

@@ -66,5 +66,6 @@ const inRun = {
   "generateText in a run": () => evidence.run(assignment, () => generateText({ model, prompt })),
   "streamText in a run": () => evidence.run(assignment, () => streamText({ model, prompt })).text,
   "run.answered": () => evidence.run(assignment, (run) => run.answered(completion)),
+  "without an assignment": () => evidence.run((run) => run.answered(completion), { unitId: "u", model: "gpt-4.1" }),
 };
 console.log("with the client, µs:", await measure({ ...withoutRun, ...inRun }));

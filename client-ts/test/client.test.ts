@@ -252,12 +252,13 @@ test("a disabled flag assigns nothing, and its requests give heartbeats", (conte
     published.exposures.map((each) => [each.variation, each.modelRoute]),
     [["candidate", "gpt-4.1"]],
   );
+  const others = () => published.outcomes.filter((each) => each.event !== "ai_unassigned_request");
   assert.deepEqual(
-    published.outcomes.map((each) => `${each.event} ${each.unitId}`),
+    others().map((each) => `${each.event} ${each.unitId}`),
     ["ai_model_call u", "ai_heartbeat flag:route"],
   );
   evidence.run(undefined, (run) => run.executed({ modelRoute: "gpt-4o" }));
-  assert.deepEqual(published.outcomes[2]?.attributes, { modelRoute: "gpt-4o" });
+  assert.deepEqual(others()[2]?.attributes, { modelRoute: "gpt-4o" });
 });
 
 test("a rollout that assigns one side or none gives one warning", (context) => {

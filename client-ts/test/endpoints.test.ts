@@ -70,3 +70,22 @@ for (const service of ["google.cloud.aiplatform.v1.PredictionService", "google.f
     const calls = (published.outcomes[0] as Record<string, unknown>)["evidence.calls"] as unknown[];
     assert.equal(calls.length, service.endsWith("PredictionService") ? 2 : 1);
   });
+
+for (const [path, isModel] of Object.entries({
+  "/v1beta/interactions": true,
+  "/v1beta1/projects/shop/locations/global/interactions": true,
+  "/v1/projects/shop/locations/global/publishers/anthropic/models/claude-opus-4-5:rawPredict": true,
+  "/v1/projects/shop/locations/global/publishers/anthropic/models/claude-opus-4-5:streamRawPredict": true,
+  "/v1/projects/shop/locations/global/publishers/anthropic/models/count-tokens:rawPredict": false,
+  "/v1/customers/7/interactions": false,
+}))
+  test(`${path} is ${isModel ? "a" : "no"} model's endpoint`, async () => {
+    const published = new MemoryPublisher();
+    const answering = new Evidence(published).run(assignment, async (run) => {
+      run.executed({ modelRoute: "large" }, { cost: 1 });
+      await fetch(`${origin}${path}?reset`);
+    });
+    await assert.rejects(answering);
+    const calls = (published.outcomes[0] as Record<string, unknown>)["evidence.calls"] as unknown[];
+    assert.equal(calls.length, isModel ? 2 : 1);
+  });

@@ -60,13 +60,6 @@ test("each flag's copy has the ID of that flag's exposure", () => {
   );
 });
 
-test("a run without an assignment has no request", () => {
-  assert.equal(
-    recording().evidence.run(undefined, (run) => run.userRequestId),
-    undefined,
-  );
-});
-
 test("another process names the request, and a bad ID loses no event", () => {
   const { evidence, feedback } = recording();
   for (const userRequestId of ["r1", "", "r".repeat(257)]) {

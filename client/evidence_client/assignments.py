@@ -3,6 +3,7 @@
 import json
 import math
 from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
@@ -11,6 +12,8 @@ from evidence_client.recent import ExpiringCache
 
 DAY_S: Final = 86_400.0
 _WIRE_NAMES = {"model_route": "modelRoute", "prompt_version": "promptVersion", "retrieval_profile": "retrievalProfile"}
+
+_UNDECIDED_FLAGS: Final = ContextVar[frozenset[str]]("evidence_undecided_flags", default=frozenset())
 
 
 @dataclass(frozen=True)
@@ -90,6 +93,14 @@ def as_list[Unit](units: Unit | AssignmentList) -> list[Unit | Assignment | None
     return [cast("Unit", units)]
 
 
+def take_undecided_flags() -> frozenset[str]:
+    """Return the flags for which `Assignments.of` has returned None in this thread or task, since the last call."""
+    flags = _UNDECIDED_FLAGS.get()
+    if flags:
+        _UNDECIDED_FLAGS.set(frozenset())
+    return flags
+
+
 def promised_route(assignments: Assignment | AssignmentList | None) -> Route:
     """Return the route that flags promise together. Each part comes from the first assignment that has it."""
     routes = [assignment.promised for assignment in as_list(assignments) if isinstance(assignment, Assignment)]
@@ -154,7 +165,10 @@ class Assignments:
     def of(self, flag: str, unit_id: Id) -> Assignment | None:
         """Return the unit's assignment from the flag's last evaluation; None if that evaluation assigned nothing."""
         assignment, is_valid = self._last.get((flag, id_text(unit_id))) or (None, False)
-        return assignment if is_valid else None
+        if is_valid:
+            return assignment
+        _UNDECIDED_FLAGS.set(_UNDECIDED_FLAGS.get() | {flag})
+        return None
 
     def all_of(self, unit_id: Id) -> list[Assignment]:
         """Return the unit's last assignment for each flag, even if a later evaluation assigned nothing."""

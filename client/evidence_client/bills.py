@@ -72,6 +72,13 @@ class Bill:
         """Let failed steps make the totals unknown. Otherwise a timeout and an apology would look cheap."""
         self.billed = [call for call in self.calls if not call["helper"] or call in self.billed]
 
+    def remove_repeats(self) -> None:
+        """Leave out the calls that an inner run has published."""
+        if any("repeats" in call for call in self.calls):
+            self.calls = [call for call in self.calls if "repeats" not in call]
+            self.billed = [call for call in self.billed if "repeats" not in call]
+            self.call_counts = [1] * len(self.billed)
+
     def totals(self) -> dict[str, float | None]:
         """Return the totals. They are unknown if every call has failed, since 0 would make failures look cheap."""
         totals: dict[str, float | None] = {}

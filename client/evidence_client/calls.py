@@ -8,9 +8,10 @@ from itertools import takewhile
 from typing import Final
 
 from evidence_client import errors
-from evidence_client.assignments import AssignmentList, Route, promised_route
+from evidence_client.assignments import Route
 from evidence_client.bills import Bill
 from evidence_client.events import MAX_LISTED_CALLS, NOT_USED, Body
+from evidence_client.nesting import Nesting
 from evidence_client.prices import Prices, is_known_model
 from evidence_client.reading import ReplyReader
 from evidence_client.request_ids import RunIds
@@ -41,6 +42,7 @@ class CallState:
     ids: RunIds = field(default_factory=RunIds)
     started: float = field(default_factory=time.perf_counter)
     memory: RequestMemory = field(default_factory=RequestMemory)
+    nesting: Nesting = field(default_factory=Nesting)
     reported: Route | None = None
     """The route that the service stated last."""
     names_model: bool = False
@@ -176,6 +178,7 @@ class CallState:
 
         failure = ReplyReader(self.memory, is_helper=is_helper)
         failure.is_failure = True
+        failure.failure_number = errors.number_failure(error)
         failure.route = (self.reported or promised).model_route
         failure.reply.set_model(model)
         failure.reply.fail(errors.error_type(error))
@@ -299,7 +302,7 @@ class CallState:
             return None
         return next((model for model in models if not _is_same_model(model, promised.model_route)), None)
 
-    def bill(self, prices: Prices | None, assignments: AssignmentList) -> Bill:
+    def bill(self, prices: Prices | None, promised: Route) -> Bill:
         bill = Bill(prices, has_cache_hit=self.is_cached)
         route = self.reported.model_route if self.reported else None
         stated_reader = self.answer_reader if self.names_model else None
@@ -308,10 +311,11 @@ class CallState:
         for reader in self.readers:
             is_empty = reader is self.answer_reader and self.is_empty
             bill.add(reader, is_route_stated=reader is stated_reader, empty_reply=self.answer if is_empty else None)
+        self.nesting.mark_repeats(bill)
 
         has_unread_answer = self.names_model and self.answer_reader is None and route != CACHE
         if route and has_unread_answer and not (self.failed or self.raised):
-            is_model = route == promised_route(assignments).model_route or is_known_model(route)
+            is_model = route == promised.model_route or is_known_model(route)
             if not is_model and _NO_MODEL.fullmatch(route):
                 bill.count_failed_steps()
                 return bill
@@ -331,7 +335,7 @@ class CallState:
 
     def _is_described_by(self, call: Body) -> bool:
         """Return whether a call has the role, the ending and the model that the exposure shows."""
-        if call["helper"] or (call["ending"] == "cancelled") != self.cancelled:
+        if call["helper"] or "repeats" in call or (call["ending"] == "cancelled") != self.cancelled:
             return False
         if (call["ending"] in ("failed", "empty")) != self.failed:
             return False

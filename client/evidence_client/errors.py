@@ -7,6 +7,7 @@ import re
 import traceback
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import count
 from typing import Final
 
 from evidence_client.events import MAX_NAME_LENGTH
@@ -25,6 +26,7 @@ _API_ERRORS: Final = {
 _BEDROCK_CALLS: Final = ("Converse", "ConverseStream", "InvokeModel", "InvokeModelWithResponseStream")
 _MODEL_URL: Final = re.compile(
     r"(/completions|/v1/(responses|messages)|/openai/responses|/api/(chat|generate)|:(streamG|g)enerateContent"
+    r"|(/v1\w*|/locations/[^/]+)/interactions|(?<!count-tokens):(streamR|r)awPredict"
     r"|/model/.+/(converse|invoke)[a-z-]*"
     r"|\.(PredictionService|GenerativeService|GRPCInferenceService)/\w+|/xai_api\.Chat/\w+)(\?|$)"  # gRPC
 )
@@ -44,6 +46,8 @@ _THREAD_WAITS: Final = (
 """The functions that wait for another thread."""
 
 _MARK: Final = "_evidence_request"
+_NUMBER: Final = "_evidence_failure"
+_next_number: Final = count().__next__
 
 
 def error_type(error: BaseException) -> str:
@@ -125,6 +129,14 @@ def claim(error: BaseException, request: int) -> bool:
     return is_new
 
 
-def release(error: BaseException) -> None:
-    """Remove the mark from an error that leaves its run. A service may send `vars(error)` to its user."""
+def number_failure(error: BaseException) -> int:
+    """Return a number that nested runs share for one failure, also if an error wraps it on its way out."""
+    number = getattr(error.__cause__, _NUMBER, None)
+    return int(vars(error).setdefault(_NUMBER, _next_number() if number is None else number))
+
+
+def release(error: BaseException, *, leaves_all_runs: bool) -> None:
+    """Remove the marks from an error that leaves its run. A service may send `vars(error)` to its user."""
     vars(error).pop(_MARK, None)
+    if leaves_all_runs:
+        vars(error).pop(_NUMBER, None)

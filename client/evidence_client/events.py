@@ -111,12 +111,12 @@ def exposure(  # noqa: PLR0913  # the fields of an exposure
     return body
 
 
-def optional_id(value: object, field: str, optional: OptionalField) -> str | None:
+def optional_id(value: object, field: str, optional: OptionalField, max_length: int = MAX_NAME_LENGTH) -> str | None:
     """Return the text of an ID; None if it is None, empty or invalid."""
     is_absent = value is None or (isinstance(value, str) and not value)
     if not is_absent:
         with optional:
-            return _validate_text(id_text(value), field)
+            return _validate_text(id_text(value), field, max_length)
     return None
 
 
@@ -237,7 +237,7 @@ def _common_fields(assignment: Assignment | str, event: object, optional: Option
         raise InvalidEvent("an assignment should have a flag_key or an experiment_key")
     body["unitId"] = _validate_text(assignment.unit_id, "unitId", MAX_UNIT_ID_LENGTH)
     body["variation"] = _validate_text(assignment.variation, "variation")
-    if attributes := _validate_attributes(assignment.attributes, optional):
+    if attributes := validate_attributes(assignment.attributes, optional):
         body["attributes"] = attributes
     if segments := assignment.segments:  # not optional: without its segments, an excluded unit would count
         if isinstance(segments, str) or not isinstance(segments, Sequence):
@@ -246,7 +246,8 @@ def _common_fields(assignment: Assignment | str, event: object, optional: Option
     return body
 
 
-def _validate_attributes(attributes: object, optional: OptionalField) -> dict[str, str]:
+def validate_attributes(attributes: object, optional: OptionalField) -> dict[str, str]:
+    """Return the valid attributes as texts. Values of None are omitted."""
     texts = {}
     for key, value in _entries(attributes, "attributes should map names to strings", optional):
         with optional:

@@ -5,14 +5,15 @@ No method blocks or raises in the request path, whatever its arguments are.
 
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from types import MappingProxyType
 from typing import Final, SupportsFloat
 
-from evidence_client import events, heartbeats
+from evidence_client import events, heartbeats, unassigned
 from evidence_client.assignments import Assignment, AssignmentList, Route, as_list
+from evidence_client.bills import Bill
 from evidence_client.calls import CallState
 from evidence_client.events import InvalidEvent, Kind, Metrics, TooLarge
 from evidence_client.guard import never_raises
@@ -22,6 +23,7 @@ from evidence_client.prices import Prices, load_list_prices
 from evidence_client.publisher import Counts, Publisher, SkipReason
 from evidence_client.request_ids import IDS_OF_RUN, RequestIds, assignment_key
 from evidence_client.run import Run
+from evidence_client.unassigned import NO_FLAG, Caller
 
 EXPOSURE: Final = "ai_model_route_exposure"
 # The outcome with a run's latency, tokens and cost. It has its own event name, so that metrics which count a service's
@@ -69,10 +71,13 @@ class Evidence:
         watch_loops()
         self.now = clock
 
-    def run(
+    def run(  # noqa: PLR0913  # the options of a run
         self,
-        assignment: Assignment | AssignmentList | None = None,
+        assignment: Assignment | AssignmentList | None = NO_FLAG,
         *,
+        unit_id: Id | None = None,
+        model: str | None = None,
+        attributes: Mapping[str, str | float] | None = None,
         trace_id: Id | None = None,
         hedged: bool = False,
         allow_empty: bool = False,
@@ -80,9 +85,13 @@ class Evidence:
     ) -> Run:
         """Return a run for one request: `with evidence.run(assignment) as run:`, or `async with`.
 
-        With None the block still runs, but records no exposure. An exposure names the trace of the request:
-        `trace_id`, or else the current OpenTelemetry trace, if it is sampled. A `hedged` call is one of several calls
-        that race for the same answer. It records nothing if it is cancelled before its answer is complete.
+        Pass None if a flag gave no assignment, and no argument if the feature has no flag. Such a run publishes one
+        `ai_unassigned_request` for the user `unit_id`. Only None also gives the heartbeats that verify a rollback.
+        `model` names the model of a failed call, unless an assignment promises one. `attributes` describe the request.
+
+        A run names the trace of its request: `trace_id`, or else the current OpenTelemetry trace, if it is sampled. A
+        `hedged` call is one of several calls that race for the same answer. It records nothing if it is cancelled
+        before its answer is complete.
 
         For a request under several flags, pass a list of assignments, as you can for outcomes and guardrails. Each flag
         gets its own copy of the events, and the copies share their IDs, so that queries can count them once.
@@ -92,7 +101,17 @@ class Evidence:
         A request without text, media, a tool call or a refusal has failed. Pass `allow_empty` for a feature whose
         answers may be empty, such as code completion.
         """
-        return Run(self, assignment, trace_id, hedged=hedged, allow_empty=allow_empty, user_request_id=user_request_id)
+        return Run(
+            self,
+            assignment,
+            trace_id,
+            unit_id=unit_id,
+            model=model,
+            attributes=attributes,
+            hedged=hedged,
+            allow_empty=allow_empty,
+            user_request_id=user_request_id,
+        )
 
     @never_raises
     def outcome(  # noqa: PLR0913  # the fields of an outcome
@@ -176,43 +195,59 @@ class Evidence:
 
     # called by runs
 
-    def _record(self, assignments: AssignmentList, route: Route, call: CallState, *, hedged: bool = False) -> None:
+    def _record(
+        self, assignments: Sequence[Assignment], route: Route, call: CallState, promised: Route, *, hedged: bool
+    ) -> None:
         """Record the exposure of a run that has ended, and its measurements, for each of its flags.
 
         The measurements' event ID contains the exposure's ID, because timestamps cannot pair a unit's concurrent calls.
         """
         exposed: list[tuple[Assignment, str | None]] = []
         for assignment in assignments:
-            if assignment is None:
-                self._record_unassigned(route, call)
-                continue
             try:
                 exposed.append((assignment, self._expose(assignment, route, call, hedged=hedged)))
             except InvalidEvent as error:  # the other flags still get their events
                 self.fail(error)
+        if not (call.is_measured and exposed):
+            return
 
-        if call.is_measured and exposed:
-            self._record_calls(exposed, call, hedged=hedged)
-
-    def _record_calls(self, exposed: list[tuple[Assignment, str | None]], call: CallState, *, hedged: bool) -> None:
-        """Publish a run's call outcome for each assignment, with the request ID of that assignment's exposure."""
-        bill = call.bill(self._prices, [assignment for assignment, _ in exposed])
-        values = events.validate_metrics(call.measure(bill), self._optional)
-        if hedged and call.failed:  # otherwise this failure would count, even if another hedge has answered
-            values["hedged"] = True
-        if (calls := call.list_calls(bill)) is not None:
-            values["evidence.calls"] = calls
-
+        values = self._measure(call, call.bill(self._prices, promised), hedged=hedged)
         timestamp = events.time_of(None, self.now())
         for assignment, request_id in exposed:
             named_values = events.request_ids(None, request_id) | values
             build = partial(events.outcome, event=self._call_event, values=named_values, optional=self._optional)
             self._publish("outcome", [assignment], build, f"{call.ids.event_id}.call", timestamp)
+
+    def _record_unassigned(
+        self, caller: Caller, route: Route, call: CallState, promised: Route, *, hedged: bool
+    ) -> None:
+        """Publish the one event of a run without any assignment, unless inner runs have published all its calls."""
+        bill = call.bill(self._prices, promised)
+        had_calls = bool(bill.calls)
+        bill.remove_repeats()
+        if had_calls and not bill.calls:
+            return
+
+        request_id = self._end_request(repr(caller), call, hedged=hedged)
+        values = self._measure(call, bill, hedged=hedged) | unassigned.request_fields(caller, route, call, bill)
+        values |= events.request_ids(call.trace_id, request_id)
+        body = events.outcome(caller.unit_of(call, request_id), unassigned.EVENT, values, self._optional)
+        self._publisher.publish(events.encode("outcome", body, call.ids.event_id, events.time_of(None, call.began_at)))
+
+    def _measure(self, call: CallState, bill: Bill, *, hedged: bool) -> events.Body:
+        """Return the measurements of a run that is being published, and tell the runs around it of its calls."""
+        values = events.validate_metrics(call.measure(bill), self._optional)
+        if hedged and call.failed:  # otherwise this failure would count, even if another hedge has answered
+            values["hedged"] = True
+        if (calls := call.list_calls(bill)) is not None:
+            values["evidence.calls"] = calls
         if bill.gaps:
             self.skip("odd_value", f"a request has no cost: {bill.gaps[0]}")
+        call.nesting.announce(bill, call.ids.event_id)
+        return values
 
-    def _record_unassigned(self, route: Route, call: CallState) -> None:
-        """Count a run without an assignment, and publish the heartbeats that are due."""
+    def _record_undecided(self, flags: Collection[str], route: Route, call: CallState) -> None:
+        """Count that a flag gave a run no assignment, and publish the heartbeats that are due."""
         self._skip_unassigned()
         if call.failed or call.cancelled:
             return
@@ -220,7 +255,7 @@ class Evidence:
         attributes = heartbeats.route_attributes(route, call.settings(route))
         values = {"attributes": attributes}
         heartbeat = partial(events.outcome, event=heartbeats.EVENT, values=values, optional=self._optional)
-        for unit_id in self._heartbeats.take_due(repr(attributes), call.began_at):
+        for unit_id in self._heartbeats.take_due(repr(attributes), call.began_at, flags):
             self._publish("outcome", [unit_id], heartbeat, None, None)
 
     def _expose(self, assignment: Assignment, route: Route, call: CallState, *, hedged: bool) -> str | None:
@@ -240,39 +275,36 @@ class Evidence:
         if settings := call.settings(route):
             body["settings"] = dict(settings)
 
-        request_id = call.user_request_id
-        if request_id is None:
-            request_id = self._request_id(
-                assignment, call.ids.event_id, call.trace_id, call.began_at, call.ids.request_ids
-            )
-            if call.trace_id is not None:
-                trace = (call.trace_id, assignment_key(assignment))
-                self._request_ids.note_end(
-                    request_id, trace, self.now(), is_answered=not (call.failed or call.cancelled)
-                )
-        # Hedged calls end in any order, so only their trace or a given ID shows that they belong together.
-        body |= events.request_ids(call.trace_id, call.user_request_id if hedged else request_id)
+        body |= events.request_ids(call.trace_id, self._end_request(assignment_key(assignment), call, hedged=hedged))
 
         timestamp = events.time_of(None, call.began_at)
         self._publisher.publish(events.encode("exposure", body, call.ids.event_id, timestamp))
         return body.get("userRequestId")
 
-    def _request_id(
-        self, assignment: Assignment, run_id: str, trace_id: str | None, began_at: float, known: dict[str, str]
-    ) -> str:
-        """Return the request ID of a run that was given none. The first call decides it, and adds it to `known`."""
-        key = assignment_key(assignment)
-        if key not in known and trace_id is not None:
-            known.setdefault(key, self._request_ids.assign(run_id, (trace_id, key), began_at))
+    def _end_request(self, key: str, call: CallState, *, hedged: bool) -> str | None:
+        """Return the request ID to publish for a run that has ended, and remember its ending for a retry."""
+        if call.user_request_id is not None:
+            return call.user_request_id
+
+        request_id = self._request_id(key, call)
+        if call.trace_id is not None:
+            is_answered = not (call.failed or call.cancelled)
+            self._request_ids.note_end(request_id, (call.trace_id, key), self.now(), is_answered=is_answered)
+        # Hedged calls end in any order, so only their trace or a given ID shows that they belong together.
+        return None if hedged else request_id
+
+    def _request_id(self, key: str, call: CallState) -> str:
+        """Return the request ID of a run that was given none. The first call for an `assignment_key` decides it."""
+        run_id, known = call.ids.event_id, call.ids.request_ids
+        if key not in known and call.trace_id is not None:
+            known.setdefault(key, self._request_ids.assign(run_id, (call.trace_id, key), call.began_at))
         return known.setdefault(key, run_id)
 
-    def _predict_request_id(
-        self, assignment: Assignment, run_id: str, trace_id: str | None, began_at: float, known: dict[str, str]
-    ) -> str:
+    def _predict_request_id(self, key: str, call: CallState) -> str:
         """Like `_request_id`, but decide nothing. Feedback must not change which runs count as retries."""
-        key = assignment_key(assignment)
-        if key not in known and trace_id is not None:
-            return self._request_ids.predict(run_id, (trace_id, key), began_at)
+        run_id, known = call.ids.event_id, call.ids.request_ids
+        if key not in known and call.trace_id is not None:
+            return self._request_ids.predict(run_id, (call.trace_id, key), call.began_at)
         return known.get(key, run_id)
 
     def skip(self, reason: SkipReason, why: str) -> None:

@@ -4,7 +4,7 @@ A disabled flag assigns nobody, so its exposures stop, just as they do when the 
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from evidence_client.assignments import Route
@@ -24,31 +24,31 @@ class HeartbeatSchedule:
 
     def __init__(self) -> None:
         self._exposed_at: dict[str, float] = {}
-        self._sent_routes: set[str] = set()
+        self._sent: set[tuple[str, str]] = set()
         self._interval_began_at = 0.0
 
     def note_exposure(self, flag: str, now: float) -> None:
         self._exposed_at[flag] = now
 
-    def take_due(self, route: str, now: float) -> list[str]:
+    def take_due(self, route: str, now: float, flags: Collection[str]) -> list[str]:
         """Return the unit IDs of the heartbeats to send now.
 
-        Call it when `route` has answered a request for which no flag assigned a variation.
+        Call it when `route` has answered a request to which `flags` gave no assignment. If it is not known which flags
+        these are, pass none: it may then be any flag.
         """
         silent = [flag for flag, at in self._exposed_at.copy().items() if INTERVAL_S <= now - at < DURATION_S]
         if not silent:
             return []
         if now - self._interval_began_at >= INTERVAL_S:
             self._interval_began_at = now
-            self._sent_routes.clear()
-        if route in self._sent_routes:
-            return []
-        self._sent_routes.add(route)
-        return [UNIT_PREFIX + flag for flag in silent]
+            self._sent.clear()
+        due = [flag for flag in silent if (flag in flags or not flags) and (flag, route) not in self._sent]
+        self._sent.update((flag, route) for flag in due)
+        return [UNIT_PREFIX + flag for flag in due]
 
 
 def route_attributes(route: Route, settings: Mapping[str, str] | None) -> dict[str, str]:
-    """Return the known parts of a route, as the attributes of a heartbeat."""
+    """Return the known parts of a route, as attributes."""
     parts = {
         "modelRoute": route.model_route,
         "promptVersion": route.prompt_version,

@@ -52,7 +52,7 @@ class Decisions:
         self._warn_of_one_sided_delivery(flag, decision.rule_key)
         if decision.variation_key is None or not self._assigns(flag, decision.rule_key):
             self.assignments.decided_nothing(flag, user.user_id)
-            return None
+            return self.assignments.of(flag, user.user_id)
         variation = self._variations.name(flag, decision.variation_key)
         return self.assignments.remember(flag, user.user_id, variation, decision.variables, user.get_user_attributes())
 

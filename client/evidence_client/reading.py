@@ -8,6 +8,7 @@ Uses private fields: `_hidden_params` of LiteLLM, and `_content` of requests and
 import json
 import sys
 import time
+from collections.abc import Hashable
 from contextlib import suppress
 from itertools import takewhile
 from typing import Any, Final, SupportsFloat
@@ -45,6 +46,10 @@ class ReplyReader:
         self.framework: frameworks.Framework | None = None
         self.stream: Any = None
         self.response: object = None
+        self.source: object = None
+        """The latest response, result or chunk that was read."""
+        self.failure_number: int | None = None
+        """From `errors.number_failure`, if an error has ended the latest call."""
         self.cost: SupportsFloat | None = None
         """The cost that the caller passed, for all of these replies."""
         self.is_observed = False
@@ -92,6 +97,13 @@ class ReplyReader:
         """When the response or the stream ended, or else when its latest chunk arrived."""
         return self.ended_at or self.last_chunk_at
 
+    def identify(self, reply: ModelReply) -> Hashable:
+        """Return what one of the calls has in common with the same call in another run; None if there is nothing."""
+        tokens = reply.usage.input_tokens, reply.usage.output_tokens
+        if isinstance(reply.id, str):
+            return reply.id, *tokens
+        return self.failure_number if self.source is None else (id(self.source), *tokens)
+
     def latency_ms(self, reply: ModelReply) -> float | None:
         """Return how long one of the calls took; None if that is unknown, as for the calls in an agent's result."""
         steps = self.replies.steps
@@ -119,6 +131,7 @@ class ReplyReader:
     def read_error(self, error: BaseException) -> None:
         """Record the error that has ended the latest call."""
         self._has_raised = True
+        self.failure_number = errors.number_failure(error)
         errors.claim(error, self.replies.request.number)
         if reason := errors.finish_reason(error):
             self.reply.finish(reason)
@@ -146,6 +159,7 @@ class ReplyReader:
             self._read_http(payload, status)
             return
 
+        self.source = payload
         protocol, part = recognise(payload)
         if protocol is None and (framework := frameworks.recognise_result(payload)):
             self._read_result(payload, framework)
@@ -164,6 +178,7 @@ class ReplyReader:
         self.replies.is_streamed = True
         self.is_observed = True
         previous, self._last_item = self._last_item, chunk
+        self.source = chunk
         if self.protocol is None and self.framework is None and not isinstance(chunk, (str, bytes)):
             self.protocol, part = recognise(chunk)
             is_whole = part == "response" and not chat.is_text_completion(chunk)
@@ -309,6 +324,7 @@ class ReplyReader:
         if isinstance(content, bytes):
             with suppress(ValueError):
                 self.read(json.loads(content))
+        self.source = response
         if status >= _FIRST_ERROR_STATUS:
             self.reply.fail(str(status))
             self.reply.has_output = False

@@ -29,7 +29,7 @@ class RunIds:
 
 
 def assignment_key(assignment: Assignment) -> str:
-    """Return what a run and its retry have in common, besides their trace."""
+    """Return what a run and its retry have in common, besides their trace. Without an assignment, that is `Caller`."""
     return repr((assignment.flag_key, assignment.experiment_key, assignment.unit_id, assignment.variation))
 
 

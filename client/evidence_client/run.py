@@ -8,21 +8,23 @@ import threading
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, SupportsFloat, cast, final
 
 from evidence_client import errors, events
-from evidence_client.assignments import Assignment, AssignmentList, Route, as_list, promised_route
+from evidence_client.assignments import Assignment, AssignmentList, Route, as_list, promised_route, take_undecided_flags
 from evidence_client.calls import CallState
 from evidence_client.events import Metrics
 from evidence_client.guard import never_raises
 from evidence_client.ids import Id
 from evidence_client.loops import watch_loops
 from evidence_client.reading import ReplyReader
-from evidence_client.request_ids import IDS_OF_RUN, RunIds
+from evidence_client.request_ids import IDS_OF_RUN, RunIds, assignment_key
 from evidence_client.streams import observe
+from evidence_client.unassigned import NO_FLAG, Caller
 
 if TYPE_CHECKING:
     from evidence_client.evidence import Evidence
@@ -51,6 +53,7 @@ class Run:
 
     Failed and cancelled calls are exposures: without them, a bad variation would lose its worst units and look better.
     A block records at most one exposure per flag, with the last route reported and the time when it was entered.
+    Without any assignment, it records an `ai_unassigned_request` instead.
 
     Its methods may be called from any thread or task. It can be entered again after it has ended; a run that is entered
     while it is open records nothing (`overlapping`).
@@ -62,14 +65,22 @@ class Run:
         assignment: Assignment | AssignmentList | None,
         trace_id: Id | None = None,
         *,
+        unit_id: Id | None = None,
+        model: str | None = None,
+        attributes: Mapping[str, str | float] | None = None,
         hedged: bool = False,
         allow_empty: bool = False,
         user_request_id: Id | None = None,
     ) -> None:
-        """Without an assignment, the run records no exposure. `trace_id` defaults to the current trace."""
+        """`Evidence.run` describes the arguments."""
+        self._has_flag = assignment is not NO_FLAG
         self.assignment: Assignment | None
         """The run's assignment; the first one, if it has several."""
-        self.assignment, *self._other_assignments = as_list(assignment)
+        self.assignment, *self._other_assignments = as_list(assignment if self._has_flag else None)
+        self._undecided_flags = take_undecided_flags() if self._has_flag else frozenset()
+        self._unit_id = unit_id
+        self._model = model
+        self._attributes = attributes
         self._evidence = evidence
         self._optional = evidence._optional  # noqa: SLF001 - internal
         self._given_trace = trace_id
@@ -83,15 +94,17 @@ class Run:
 
     @property
     def promised(self) -> Route:
-        """The route that the service should run for this variation; empty without an assignment."""
-        return promised_route(self._assignments)
+        """The route that the service should run for this variation. Its model defaults to the run's `model`."""
+        route = promised_route(self._assignments)
+        if route.model_route or self._model is None:
+            return route
+        return replace(route, model_route=events.optional_id(self._model, "model", self._optional))
 
     @property
     def user_request_id(self) -> str | None:
         """The ID of the run's request. Pass it to `Evidence.outcome` or `Evidence.guardrail` with later feedback.
 
-        It can be read before, in and after the block. Unless the run was given an ID, it is None for a hedged run, and
-        without an assignment.
+        It can be read before, in and after the block. Unless the run was given an ID, it is None for a hedged run.
         """
         try:
             return next(iter(self._assignments_by_request(decides=True)))
@@ -102,6 +115,11 @@ class Run:
     @property
     def _assignments(self) -> AssignmentList:
         return [self.assignment, *self._other_assignments]
+
+    @cached_property
+    def _caller(self) -> Caller:
+        unit_id = events.optional_id(self._unit_id, "unitId", self._optional, events.MAX_UNIT_ID_LENGTH)
+        return Caller(unit_id, events.validate_attributes(self._attributes, self._optional))
 
     def answered[Response](
         self,
@@ -236,13 +254,14 @@ class Run:
             overlapping = self._overlapping
             self._overlapping = False
             call = self._call
+        call.nesting.close()
         if overlapping:
             self._evidence.skip("overlapping", "a run was entered while it was open; create a run for each request")
             return
 
         if isinstance(error, Exception):
             call.infer_error(error, self.promised)
-            errors.release(error)
+            errors.release(error, leaves_all_runs=not call.nesting.is_inner)
         call.raised = None if errors.finish_reason(error) else kind
         call.is_measured |= _would_measure(trace)
         for reader in call.readers:
@@ -273,17 +292,22 @@ class Run:
                 self._overlapping = True
                 return
             self._start_call()
+        self._call.nesting.begin(self._call.user_request_id)
         if (earlier_error := sys.exc_info()[1]) is not None:  # such as the failure of the previous run
             errors.claim(earlier_error, self._call.memory.number)
 
     def _record_feedback(
-        self, requests: Mapping[str | None, AssignmentList], record: Callable[[AssignmentList], None]
+        self, requests: Mapping[str | None, AssignmentList], record: Callable[[AssignmentList | str], None]
     ) -> None:
-        """Call `record` with the assignments of each of the run's requests, while `IDS_OF_RUN` names that request."""
+        """Call `record` with the assignments of each of the run's requests, while `IDS_OF_RUN` names that request.
+
+        A run without any assignment passes its unit ID instead.
+        """
         for request_id, assignments in requests.items():
             token = IDS_OF_RUN.set((self._call.trace_id, request_id))
             try:
-                record(assignments)
+                is_assigned = any(assignment is not None for assignment in assignments)
+                record(assignments if is_assigned else self._caller.unit_of(self._call, request_id))
             finally:
                 IDS_OF_RUN.reset(token)
 
@@ -311,15 +335,17 @@ class Run:
             call = self._call
 
         assignments = [assignment for assignment in self._assignments if assignment is not None]
-        if call.user_request_id or self._hedged or not assignments:
+        if call.user_request_id or self._hedged:
             return {call.user_request_id: self._assignments}
 
         find_id = self._evidence._request_id if decides else self._evidence._predict_request_id  # noqa: SLF001
+        if not assignments:
+            return {find_id(repr(self._caller), call): self._assignments}
         groups: dict[str | None, list[Assignment]] = {}
         for assignment in assignments:
             request_id = None
             if isinstance(assignment, Assignment):
-                request_id = find_id(assignment, call.ids.event_id, call.trace_id, call.began_at, call.ids.request_ids)
+                request_id = find_id(assignment_key(assignment), call)
             groups.setdefault(request_id, []).append(assignment)
         return groups
 
@@ -342,7 +368,7 @@ class Run:
             reader.cost = cost
             reader.began_at = began_at or reader.began_at
             on_end = partial(self._on_stream_end, call, reader, type(response))
-            if (observed := observe(response, reader, on_end)) is not None:
+            if (observed := observe(response, reader, on_end, call.nesting)) is not None:
                 return cast("Response", observed)
 
             reader.read(response)
@@ -398,13 +424,27 @@ class Run:
         if call.answer is not None and call.answer.reason and call.answer.ending is None:
             self._evidence.skip("odd_value", _UNKNOWN_ENDING.format(call.answer.reason))
 
-        route = call.route(self.promised)
-        if route is None:
+        promised = self.promised
+        assignments = [self._caller.add_attributes(each) for each in self._assignments if each is not None]
+        route = call.route(promised)
+        if route is None and call.is_measured and not assignments:  # only helper calls, as in a job that embeds texts
+            self._evidence._record_unassigned(self._caller, Route(), call, promised, hedged=self._hedged)  # noqa: SLF001
+        elif route is None:
             self._evidence.skip("not_executed", "call run.answered() or run.executed() when the model has answered")
         elif call.cancelled and self._hedged:
             self._evidence.skip("hedged", "a hedged call was cancelled")
         else:
-            self._evidence._record(self._assignments, route, call, hedged=self._hedged)  # noqa: SLF001 - internal
+            self._publish(assignments, route, call, promised)
+        call.nesting.release()
+
+    def _publish(self, assignments: list[Assignment], route: Route, call: CallState, promised: Route) -> None:
+        evidence = self._evidence
+        if assignments:
+            evidence._record(assignments, route, call, promised, hedged=self._hedged)  # noqa: SLF001 - internal
+        else:
+            evidence._record_unassigned(self._caller, route, call, promised, hedged=self._hedged)  # noqa: SLF001
+        if self._has_flag and len(assignments) < len(self._assignments):
+            evidence._record_undecided(self._undecided_flags, route, call)  # noqa: SLF001 - internal
 
     def _is_open(self) -> bool:
         if self._entered:

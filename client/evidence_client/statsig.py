@@ -53,7 +53,7 @@ class Experiments:
         is_disabled = has_lost_parameters and variation != "control"
         if is_disabled or not is_randomised:
             self.assignments.decided_nothing(flag, unit_id)
-            return None
+            return self.assignments.of(flag, unit_id)
 
         context = {
             "country": user.country,

@@ -7,16 +7,17 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
 from evidence_client.frameworks import is_streaming
+from evidence_client.nesting import Nesting
 from evidence_client.reading import ReplyReader, http_status
 
 
-def observe(response: object, reader: ReplyReader, on_end: Callable[[], None]) -> object | None:
+def observe(response: object, reader: ReplyReader, on_end: Callable[[], None], nesting: Nesting) -> object | None:
     """Return a wrapper for a stream, or for a context manager that opens a stream; None for any other response.
 
     The wrapper is synchronous or asynchronous like the original, because frameworks test for that.
     """
     if isinstance(response, dict):  # boto3's `converse_stream` has the stream in a field
-        stream = observe(response["stream"], reader, on_end) if "stream" in response else None
+        stream = observe(response["stream"], reader, on_end, nesting) if "stream" in response else None
         return None if stream is None else {**response, "stream": stream}
 
     is_sync = _has_any_method(response, "__next__", "__enter__") or (
@@ -28,10 +29,10 @@ def observe(response: object, reader: ReplyReader, on_end: Callable[[], None]) -
 
     reader.read_gateway(response)
     if is_sync and is_async:
-        return _DualStream(response, reader, on_end)
+        return _DualStream(response, reader, on_end, nesting)
     if is_async:
-        return _AsyncStream(response, reader, on_end)
-    return _SyncStream(response, reader, on_end)
+        return _AsyncStream(response, reader, on_end, nesting)
+    return _SyncStream(response, reader, on_end, nesting)
 
 
 def _has_any_method(response: object, *methods: str) -> bool:
@@ -46,11 +47,12 @@ def _is_read_as_a_whole(response: object) -> bool:
 class ObservedStream:
     """Passes chunks, errors and attributes through unchanged."""
 
-    def __init__(self, stream: Any, reader: ReplyReader, on_end: Callable[[], None]) -> None:  # noqa: ANN401 - of any SDK
+    def __init__(self, stream: Any, reader: ReplyReader, on_end: Callable[[], None], nesting: Nesting) -> None:  # noqa: ANN401 - of any SDK
         self._manager = stream
         self._chunks: Any = None
         self._reader = reader
         self._on_end = on_end
+        self._nesting = nesting
         self._has_ended = False
         reader.stream = stream
         reader.replies.is_streamed = True
@@ -142,13 +144,17 @@ class _SyncStream(ObservedStream):
     def __next__(self) -> object:
         self._reader.is_observed = True
         self._reader.last_chunk_at = None
-        if self._chunks is None:
+        if is_first := self._chunks is None:
             self._chunks = iter(self._reader.stream)
+            self._nesting.open()
         try:
             chunk = next(self._chunks)
         except BaseException as error:
             self._end(error)
             raise
+        finally:
+            if is_first:
+                self._nesting.close()
         self._read(chunk)
         return chunk
 
@@ -172,13 +178,17 @@ class _AsyncStream(ObservedStream):
     async def __anext__(self) -> object:
         self._reader.is_observed = True
         self._reader.last_chunk_at = None
-        if self._chunks is None:
+        if is_first := self._chunks is None:
             self._chunks = aiter(self._reader.stream)
+            self._nesting.open()
         try:
             chunk = await anext(self._chunks)
         except BaseException as error:
             self._end(error)
             raise
+        finally:
+            if is_first:
+                self._nesting.close()
         self._read(chunk)
         return chunk
 

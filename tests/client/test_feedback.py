@@ -119,11 +119,6 @@ def test_an_invalid_id_of_a_run_costs_only_its_field(evidence, published):
     assert ids(published.exposures + published.outcomes) == [(request_id, "t"), (request_id, None)]
 
 
-def test_a_run_without_an_assignment_has_no_request(evidence):
-    with evidence.run(None) as run:
-        assert run.user_request_id is None
-
-
 @pytest.mark.parametrize("unit", [ASSIGNMENT, "ada"], ids=["assignment", "unit"])
 @pytest.mark.parametrize(
     ("given", "sent"), [("r1", "r1"), ("", None), pytest.param("r" * 257, None, id="long"), (True, None)]

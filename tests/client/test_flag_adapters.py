@@ -115,6 +115,9 @@ def test_heartbeats_follow_the_last_exposure_for_an_hour_while_requests_are_answ
     now, published = 1.8e9, MemoryPublisher()
     evidence = Evidence(published, clock=lambda: now)
 
+    def heartbeats():
+        return [each for each in published.outcomes if each["event"] != "ai_unassigned_request"]
+
     def heartbeats_after(seconds, assignment=None, *, fails=False):
         nonlocal now
         now += seconds
@@ -122,11 +125,11 @@ def test_heartbeats_follow_the_last_exposure_for_an_hour_while_requests_are_answ
             if fails:
                 raise TimeoutError
             run.executed(model_route="a")
-        return len(published.outcomes)
+        return len(heartbeats())
 
     assert heartbeats_after(60) == heartbeats_after(60, Assignment(KEY, "u", "control", "user")) == 0
     assert [heartbeats_after(seconds) for seconds in (9, 1, 9, 1)] == [0, 1, 1, 2]
     assert heartbeats_after(60, fails=True) == heartbeats_after(3600) == 2
-    assert {(each["event"], each["unitId"]) for each in published.outcomes} == {
+    assert {(each["event"], each["unitId"]) for each in heartbeats()} == {
         (HEARTBEAT_EVENT, HEARTBEAT_UNIT_PREFIX + KEY)
     }

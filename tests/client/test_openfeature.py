@@ -217,7 +217,7 @@ def test_a_value_that_no_experiment_chose_creates_no_assignment(
     client.get_object_value(FLAG, {}, context_of(how))
     with evidence.run(assignments.of(FLAG, "conv_1")) as run:
         run.executed(model_route="support_model_a")
-    assert published.messages == []
+    assert (published.exposures, [each["event"] for each in published.outcomes]) == ([], ["ai_unassigned_request"])
     assert evidence.counts().skipped == {"no_assignment": 1}
 
 

@@ -178,14 +178,14 @@ def test_a_missing_prompt_version_or_retrieval_profile_is_published_as_none(
     assert (published.exposures[0]["promptVersion"], published.exposures[0]["retrievalProfile"]) == ("none", "none")
 
 
-def test_a_run_without_an_assignment_records_nothing(evidence: Evidence, published: MemoryPublisher) -> None:
+def test_a_run_without_an_assignment_has_no_exposure(evidence: Evidence, published: MemoryPublisher) -> None:
     with evidence.run(None) as run:
         run.executed(**RAN)
         assert run.promised == Route()
     run.outcome("answered", {})
     run.guardrail("unsafe_answer", 1, severity="severe")
-    assert published.messages == []
-    assert evidence.counts().skipped == {"no_assignment": 3}
+    assert [message.kind for message in published.messages] == ["outcome", "outcome", "guardrail"]
+    assert evidence.counts().skipped == {"no_assignment": 1}
 
 
 def test_calls_outside_the_with_block_publish_nothing(evidence: Evidence, published: MemoryPublisher) -> None:

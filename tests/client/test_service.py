@@ -139,8 +139,9 @@ def test_a_service_publishes_valid_events(topics: Topics, serve: Callable[[Servi
     answered = [f"conv_{number}" for number in range(CONVERSATIONS) if number % 30]
     counts = evidence.counts()
     total = 3 * len(answered) + CONVERSATIONS - len(answered)  # a call that fails is an exposure and nothing more
+    total += 2  # the request without an assignment, and its guardrail
     assert (counts.recorded, counts.acknowledged) == (total, total)
-    assert counts.skipped == {"no_assignment": 2}  # its exposure, its guardrail
+    assert counts.skipped == {"no_assignment": 1}
 
     rows = decoded(topics, total)
     failed = {row["unit_id"] for row in rows["exposure"] if row["failed"]}
