@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from contracts.durations import HOUR, Instant
+from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
 from contracts.metrics.conditions import Condition
 from contracts.times import MIN_TIME, to_datetime, to_microseconds
 from contracts.wire.columns import Kind
@@ -181,6 +182,9 @@ class CompiledEntry:
             self._absent[field, why] += 1
             if why != "no_value":
                 unreadable.append((field, why))
+        if fields.get("event") == UNASSIGNED_EVENT and "unitId" not in fields:
+            request_id = fields.get("userRequestId") or fields.get("traceId") or fields.get("eventId", record_id)
+            fields["unitId"] = f"{ANONYMOUS_UNIT_PREFIX}{request_id}"
         if not fault and (absences or self._may_be_incomplete):
             fault = self._explain_incomplete(fields, absences)
 

@@ -99,7 +99,24 @@ def test_the_litellm_example_maps_its_records():
     assert (cut.metrics["truncated"], cut.metrics["filtered"]) == (True, False)
     failure, _ = valid_events("litellm", call_log(status="failure", response_cost=0))
     assert failure.failed
-    assert source("litellm").read(message(call_log(metadata={"requester_metadata": None}))) == ([], None, ())
+
+
+@pytest.mark.parametrize(
+    ("metadata", "unit", "request_id"),
+    [
+        ({"requester_metadata": None}, "request:trace-1", None),
+        ({"requester_metadata": {"unitId": "ada"}}, "ada", None),
+        ({"requester_metadata": {"userRequestId": "r1"}}, "request:r1", "r1"),
+        ({"user_api_key_request_route": "/chat/completions"}, "request:c1", "c1"),
+    ],
+)
+def test_a_call_in_litellm_without_a_flag_is_a_request_without_a_variation(metadata, unit, request_id):
+    error = {"error_class": "RateLimitError"}
+    logged = call_log(metadata=metadata, litellm_call_id="c1", status="failure", error_information=error)
+    [request] = valid_events("litellm", logged)
+    assert (request.event, request.unit_id, request.user_request_id) == ("ai_unassigned_request", unit, request_id)
+    assert request.attributes == {"modelRoute": "support_model_b", "errorType": "RateLimitError"}
+    assert request.metrics["failed"]
 
 
 @pytest.mark.parametrize(
@@ -121,7 +138,10 @@ def test_the_litellm_example_maps_its_records():
 )
 def test_the_litellm_example_has_a_right_or_unknown_bill(logged, metrics):
     _, outcome = valid_events("litellm", call_log(**logged))
-    assert {name: outcome.metrics.get(name) for name in metrics} == metrics
+    [in_library] = valid_events("litellm", call_log(**logged, metadata=None))
+    [in_proxy] = valid_events("litellm", call_log(**logged, metadata={"user_api_key_request_route": "/chat"}))
+    for event in (outcome, in_library, in_proxy):
+        assert {name: event.metrics.get(name) for name in metrics} == metrics
 
 
 @pytest.mark.parametrize(("model", "route"), [("support", None), ("gpt-4.1", "gpt-4.1")])
