@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from contracts.durations import Instant
-from contracts.events import HEARTBEAT_EVENT
+from contracts.events import HEARTBEAT_EVENT, UNASSIGNED_EVENT
 from contracts.flag_files.model_names import model_name_fix
 from contracts.flags import ContractBook, Metric
 from contracts.records import Record
@@ -79,6 +79,8 @@ class EventLog:
         subject = f"{event['flag_key'] or 'Without a flag'}: {kind} {name}"
         metrics = [metric for metric in self._metrics_of(event["flag_key"]) if metric.reads == kind]
         readers = [metric for metric in metrics if metric.event == name]
+        if not readers and name == UNASSIGNED_EVENT:
+            return "Without a flag: requests, which only the exported tables count."
         if not readers:
             expected = dict.fromkeys(metric.event for metric in metrics)
             return f"{subject}, read by no metric." + (f" Metrics read {join_names(expected)}." if expected else "")
