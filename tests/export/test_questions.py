@@ -34,6 +34,7 @@ def publish_with_client(lab):
     """Publish 40 users with two tasks each. Under v2, half of them solve none, and get a fallback for the second.
 
     These users give their first answer a thumb down, and it fails a check. Four users of v1 have a third request fail.
+    Every fifth user buys for 10.
     """
     published = MemoryPublisher()
     now = START
@@ -52,12 +53,25 @@ def publish_with_client(lab):
             is_bad = suffers and not task
             run.guardrail("unsafe", is_bad, severity="warning")
             evidence.outcome(user, "feedback", {"up": not is_bad}, user_request_id=run.user_request_id)
+        if number % 5 == 0:
+            evidence.outcome(user if number % 10 else user.unit_id, "purchase", {"amount": 10})
         if number % 10 == 0:
             now += timedelta(minutes=100)
             with suppress(TimeoutError), evidence.run(user):
                 raise TimeoutError
 
+    for days_ago in (7, 6):  # before the test; only the later day is among the last seven
+        now = NOW - timedelta(days=days_ago)
+        with evidence.run(Assignment("answer", "user_0", "v1", "user")) as run:
+            run.answered(chat("gpt-4o")[0], cost=100)
+        run.guardrail("unsafe", value=True, severity="warning")
+        run.outcome("feedback", {"up": False})
+        run.outcome("purchase", {"amount": 1000})
+
     now = START + timedelta(minutes=30)
+    for unit_id in ("user_0", "in_no_test", None):
+        with evidence.run(unit_id=unit_id) as run:
+            run.answered(chat("gpt-4.1")[0], cost=1)
     evidence.outcome(Assignment("answer", "user_2", "v2", "user"), "copied", {})  # the user has v1
     evidence.outcome(Assignment("answer", "user_2", "v3", "user"), "copied", {})  # rejected
 
@@ -66,7 +80,7 @@ def publish_with_client(lab):
         run.answered(chat("gpt-4o")[0], cost=0.5)
     for topic in ("exposures", "outcomes", "guardrails"):
         lab.publish(topic, *(json.dumps(body).encode() for body in getattr(published, topic)))
-    rejected = [body["variation"] for body in published.outcomes].index("v3")
+    rejected = [body.get("variation") for body in published.outcomes].index("v3")
     lab.record_times["outcomes", rejected] = to_microseconds(NOW - timedelta(days=1))
     return published.outcomes[-1]["latencyMs"]
 
@@ -78,7 +92,7 @@ class StoppedClock(Clock):
         return to_microseconds(NOW)
 
 
-def test_the_questions(tmp_path, monkeypatch):
+def test_the_questions(tmp_path, monkeypatch):  # noqa: PLR0915 - an answer for each question
     flag = flag_in_its_test(START)
     lab = Lab(contracts=(flag,))
     latency = publish_with_client(lab)
@@ -108,12 +122,13 @@ def test_the_questions(tmp_path, monkeypatch):
                     for row in answer.select(", ".join(f"{column}::TEXT" for column in rounded)).order("ALL").fetchall()
                 ]
 
-    by_model, causes, slow, unpriced, p95, thumbs, hits, one_user, *of_the_join = answers()
+    by_model, daily_users, causes, slow, unpriced, p95, thumbs, hits, one_user, *of_the_join = answers()
     marks, mismatched, rejected, *of_the_test = of_the_join
-    assert [row[:2] for row in slow] == [["gpt-4.1", "30"], ["gpt-4o", "51"]]
-    assert by_model == [["gpt-4.1", "0.3", "0.0"], ["gpt-4o", "1.0", str(round(4 / 55, 6))]]
+    assert [row[:2] for row in slow] == [["gpt-4.1", "33"], ["gpt-4o", "53"]]
+    assert by_model == [["gpt-4.1", "3.3", "0.0"], ["gpt-4o", "101.0", str(round(4 / 56, 6))]]
+    assert [users for _, users in daily_users] == ["1", "1", "21", "20", "1"]
     assert causes == [["gpt-4o", "TimeoutError", "4"]]
-    assert unpriced == [["gpt-4.1", "0.0"], ["gpt-4o", "0.0"]]
+    assert unpriced == [["gpt-4.1", "0.0", None], ["gpt-4o", str(round(4 / 57, 6)), "[TimeoutError]"]]
     assert p95 == [["v1", "1", str(float(latency))]]
     assert thumbs == [["gpt-4.1", "30", "0.666667"], ["gpt-4o", "50", "1.0"]]
     assert hits == [["gpt-4.1", "unsafe", "30", "10"], ["gpt-4o", "unsafe", "50", "0"]]
@@ -121,7 +136,7 @@ def test_the_questions(tmp_path, monkeypatch):
     assert sorted(row[3] for row in one_user) == sorted(events_of_a_task * 2)
 
     assert marks == [
-        ["v1", "[]", "19"],
+        ["v1", "[]", "21"],
         ["v1", "[variation_mismatch]", "1"],
         ["v2", "[]", "10"],
         ["v2", "[fallback_contaminated]", "10"],
@@ -129,8 +144,10 @@ def test_the_questions(tmp_path, monkeypatch):
     assert mismatched == [["user_2", "v2", "copied", "2026-06-01 00:30:00+00"]]
     assert rejected == [["answer", "unknown_variation", "variation", "open", "1"]]
 
-    users, conversion, trend, by_tier, running, finished = of_the_test
+    users, spend, revenue, conversion, trend, by_tier, running, finished = of_the_test
     assert users == [["v1", "21", "0"], ["v2", "20", "10"]]
+    assert spend == [["v1", "45", "0.9"], ["v2", "40", "0.4"]]
+    assert revenue == [["v1", "40.0"], ["v2", "40.0"]]
     [(variation, control_value, value, low, high, _)] = conversion
     assert (variation, control_value, value) == ("v2", "1.0", "0.5")
     assert float(low) < -0.5 < float(high)
