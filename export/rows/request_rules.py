@@ -28,6 +28,7 @@ from contracts.wire.markers import DELETED_MARKER, GATEWAY_MARKER
 from export.rows.unassigned import find_unassigned
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set, min_by_group
+from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.call_outcomes import OutcomePreference, hash_call_ids, outcome_preferences
 from unit_metrics.kernel.calls import (
     CACHE,
@@ -186,6 +187,7 @@ class RequestRules:
     """Each state of the experiment with its start, by the newest version of the flag file."""
     has_bills: bool = False
     """Whether a gateway logs calls without a flag. Only the rules of `NO_FLAG` tell."""
+    bill_rule: BillRule = BillRule.UNDECLARED
 
     def classify_model(self, variation: str, model: str | None, settings: str | None) -> CallMark:
         declared = [routes[0] for routes in self.planned.values() if routes[0].model_pattern]
@@ -265,9 +267,12 @@ def read_rules(
         evaluations = _find_evaluations([trait for trait in used if not trait.reports])
         sources = _find_sources(versions[-1], [trait for trait in used if trait.reports])
         states = _states_of(versions[-1])
+        bill_rule = BillRule.of(versions[-1].flag.bills)
         for position, version in enumerate(versions):
             planned = _planned_routes(version, versions[:position], versions[position + 1 :])
-            rules[version.version] = RequestRules(experiment_key, planned, evaluations, sources, states=states)
+            rules[version.version] = RequestRules(
+                experiment_key, planned, evaluations, sources, states=states, bill_rule=bill_rule
+            )
         planned_since = _find_planned_since(
             rules, chain.from_iterable(answers_of_version[each.version] for each in versions)
         )
