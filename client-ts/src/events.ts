@@ -115,18 +115,17 @@ export function unassignedRequest(
   options: EventOptions & { attributes: Attributes },
   report: Report,
 ): Message {
-  const errorType = ran.ending === "failed" ? ran.errorType : undefined;
-  const fields = {
-    ...measuredFields(measured),
-    attributes: { ...attributeTexts(options.attributes, report), ...routeAttributes(ran), errorType },
-    failed: ran.ending === "failed" || undefined,
-    cancelled: ran.ending === "cancelled" || undefined,
-    fallbackUsed: ran.fallbackUsed || undefined,
-  };
+  const attributes = Object.assign(attributeTexts(options.attributes, report), routeAttributes(ran));
+  if (ran.ending === "failed" && ran.errorType) attributes.errorType = ran.errorType;
+
+  const fields = measuredFields(measured);
+  fields.attributes = attributes;
+  if (ran.ending !== "answered") fields[ran.ending] = true;
+  if (ran.fallbackUsed) fields.fallbackUsed = true;
   return encode("outcome", unitId, "ai_unassigned_request", options, fields, report);
 }
 
-function measuredFields({ metrics, calls }: Measurements): object {
+function measuredFields({ metrics, calls }: Measurements): Record<string, unknown> {
   const fields: Record<string, unknown> = {};
   for (const name in metrics) if (isValue(metrics[name])) fields[name] = metrics[name];
   fields["evidence.calls"] = calls;
@@ -162,7 +161,9 @@ export function routeAttributes({
   settings,
 }: Exposure): Record<string, string> {
   const parts = { modelRoute, promptVersion, retrievalProfile, settings: JSON.stringify(unlessEmpty(settings)) };
-  return Object.fromEntries(Object.entries(parts).flatMap(([name, value]) => (value ? [[name, String(value)]] : [])));
+  const texts: Record<string, string> = {};
+  for (const [name, value] of Object.entries(parts)) if (value) texts[name] = String(value);
+  return texts;
 }
 
 export function guardrail(

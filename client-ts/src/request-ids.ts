@@ -91,6 +91,7 @@ export class RunIds {
   /** Returns the IDs of the run under one flag, or none, when it has just ended. */
   end(assignment?: Assignment): Names {
     const names = this.#of(assignment);
+    if (!names.traceId) return names;
     const key = this.#keyOf(names.traceId, assignment);
     const requestId = this.#requestIds.get(key);
     if (requestId) this.#traces.noteEnd(requestId, key, this.#request);
@@ -98,7 +99,7 @@ export class RunIds {
   }
 
   /** Returns what a run and its retry have in common. */
-  #keyOf(traceId: string | undefined, assignment: Assignment | undefined): string {
+  #keyOf(traceId: string, assignment: Assignment | undefined): string {
     const parts = assignment
       ? [assignment.flagKey, assignment.unitId, assignment.variation]
       : [this.#options.unitId, ...Object.entries(this.#options.attributes ?? {}).flat()];

@@ -69,9 +69,9 @@ class Nesting:
 
     def mark_repeats(self, bill: Bill) -> None:
         """Give `repeats` to each call that a nested run has published."""
-        others = [*self._inner_calls.copy(), *(call for run in self._outer_runs for call in run.abandoned)]
-        if not others:
+        if not self._inner_calls and not self._outer_runs:
             return
+        others = [*self._inner_calls.copy(), *(call for run in self._outer_runs for call in run.abandoned)]
         names = defaultdict[Hashable, list[str]](list)
         for published in others:
             names[published.identity].append(published.name)
@@ -81,6 +81,8 @@ class Nesting:
 
     def announce(self, bill: Bill, event_id: str) -> None:
         """Tell the nested runs which calls this run has published."""
+        if not self._outer_runs and not any(call["ending"] for call in bill.calls):
+            return
         steps = {id(call): step for step, call in enumerate(bill.calls, 1)}
         for call, reader, reply in bill.sources:
             if "repeats" in call or (identity := reader.identify(reply)) is None:

@@ -425,7 +425,9 @@ class Run:
             self._evidence.skip("odd_value", _UNKNOWN_ENDING.format(call.answer.reason))
 
         promised = self.promised
-        assignments = [self._caller.add_attributes(each) for each in self._assignments if each is not None]
+        assignments = [assignment for assignment in self._assignments if assignment is not None]
+        if self._attributes is not None:
+            assignments = [*map(self._caller.add_attributes, assignments)]
         route = call.route(promised)
         if route is None and call.is_measured and not assignments:  # only helper calls, as in a job that embeds texts
             self._evidence._record_unassigned(self._caller, Route(), call, promised, hedged=self._hedged)  # noqa: SLF001

@@ -38,7 +38,7 @@ class Caller(NamedTuple):
 
     def add_attributes(self, assignment: Assignment) -> Assignment:
         """Return an assignment with the run's attributes. Its own attributes take precedence."""
-        if not self.attributes or not isinstance(assignment, Assignment):
+        if not isinstance(assignment, Assignment):
             return assignment
         own = assignment.attributes if isinstance(assignment.attributes, Mapping) else {}
         return replace(assignment, attributes={**self.attributes, **own})
