@@ -52,7 +52,7 @@ _MAX_SHOWN: Final = 3
 
 def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
     """Check that the sampled events give each metric of a flag a value. Metrics from tables are skipped."""
-    has_outcomes = flag.outcomes or (flag.exposures and flag.topics.outcomes.unit_events)
+    has_outcomes = flag.outcomes or (flag.exposures and flag.topics.without_flag["outcome"])
     if not flag.contract.all_metrics:
         return
     if not has_outcomes:

@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 from contracts.dead_letters import ORIGIN_HEADER, REPLAYED_HEADER, RecordRefusal
 from contracts.durations import DAY, HOUR, Instant
 from contracts.errors import KafkaError
+from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
 from contracts.flags import Contract, ContractBook, Metric
 from contracts.records import Record
 from contracts.wire.columns import EVENT, KINDS, Kind
@@ -204,8 +205,18 @@ class TopicsSample:
 
     @cached_property
     def without_flag(self) -> Mapping[str, Sequence[SampledEvent]]:
-        """The events that name no flag by kind, in order of time and without duplicates."""
-        return {topic.kind: _by_flag(topic.unit_events)[""] for topic in self.topics}
+        """The events that name no flag by kind, in order of time and without duplicates.
+
+        Requests without a variation are left out, like feedback on those without a user: they are for no flag.
+        """
+        return {
+            topic.kind: [
+                event
+                for event in _by_flag(topic.unit_events)[""]
+                if event.name != UNASSIGNED_EVENT and not event.unit.startswith(ANONYMOUS_UNIT_PREFIX)
+            ]
+            for topic in self.topics
+        }
 
     @cached_property
     def flags(self) -> Sequence[FlagSample]:

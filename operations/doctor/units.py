@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from contracts.events import HEARTBEAT_EVENT, UNASSIGNED_EVENT
+from contracts.events import HEARTBEAT_EVENT
 from contracts.flags import Metric
 from contracts.text.formatting import count_of
 from contracts.text.one_line import shorten
@@ -46,8 +46,8 @@ def shared_id(exposures: Sequence[SampledEvent]) -> str | None:
 def check_unit_events(sample: TopicsSample) -> Iterator[CheckResult]:
     """Name the outcomes without a flag that no metric reads. Guardrail events need no metric."""
     read_by_metrics = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.contract.plain_metrics}
-    sent_events = {(topic.kind, event.name) for topic in sample.topics for event in topic.unit_events}
-    sent_events -= {("outcome", HEARTBEAT_EVENT), ("outcome", UNASSIGNED_EVENT)}
+    sent_events = {(kind, event.name) for kind, events in sample.without_flag.items() for event in events}
+    sent_events.discard(("outcome", HEARTBEAT_EVENT))
     if unread := sorted(name for kind, name in sent_events - read_by_metrics if kind == "outcome"):
         yield PassedCheck(f"some events name no flag, and no metric reads them: {', '.join(unread)}")
 

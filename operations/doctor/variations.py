@@ -67,7 +67,7 @@ def check_variations(flag: FlagSample) -> Iterator[CheckResult]:
         )
         return
     outcomes = flag.topics.outcomes
-    are_outcomes_flagless = outcomes.unit_events and not flag.outcomes  # all outcomes may come without a flag
+    are_outcomes_flagless = flag.topics.without_flag["outcome"] and not flag.outcomes  # all may come without a flag
     outcomes_never_match = are_exposures_missing and usual_delay(flag) == math.inf
     if flag.contract.fact_metrics and outcomes.records and not are_outcomes_flagless and not outcomes_never_match:
         yield _check_outcomes(flag)

@@ -172,3 +172,11 @@ def test_a_rule_is_not_judged_on_less_than_a_day(contracts, subject):
     report = examined(topics, contracts, newest=1_600)
     assert ids(report) == []
     assert ids(read_as_advised(topics, report, subject, contracts)) == ["unfit_rules"]
+
+
+@pytest.mark.slow
+def test_requests_without_a_user_and_their_feedback_change_no_finding():
+    jobs = [sent.with_body(unitId=f"request:{number}") for number, sent in enumerate(nightly("ticket_reopened"))]
+    jobs = [sent.but(key=sent.body["unitId"].encode()) for sent in jobs]
+    requests = [sent.with_body(event="ai_unassigned_request") for sent in jobs]
+    assert ids(examined(topics_of([*TRAFFIC, *jobs, *requests], 1))) == ids(examined(topics_of(TRAFFIC, 1)))
