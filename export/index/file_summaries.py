@@ -18,7 +18,7 @@ from export.rows.file_rows import FileRows, hours_of_rows
 from export.rows.request_rules import CallRecords, FirstAnswer, Trait, earliest
 from export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.committing.manifest import FileRef, SegmentRef
-from sinks.formats.arrays import Booleans, Integers, is_run_start
+from sinks.formats.arrays import Booleans, Integers, has_user, is_run_start
 from sinks.formats.tables import day_of, read_table_file
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import Storage
@@ -72,7 +72,7 @@ class FileSummary(msgspec.Struct, frozen=True, array_like=True):
     days: list[int]
     """The days of its events."""
     flagless_outcomes: list[str]
-    """The names of its outcomes without a flag."""
+    """The names of its outcomes without a flag that may be of a flag's unit."""
     flags_with_facts: list[str]
     answers: list[FirstAnswer] = []
     basis: str = ""
@@ -111,8 +111,9 @@ class FileReader:
             for hour, event in _versioned_events(calls.events.rows, records):
                 versioned[hour].add(event)
             if isinstance(file, FileRef) and file.table == "unit_events":
+                rows = calls.events.rows
                 flagless_outcomes.update(
-                    calls.events.rows["event"].filter(calls.events.is_outcome).unique().to_pylist()
+                    rows["event"].filter(calls.events.is_outcome & has_user(rows)).unique().to_pylist()
                 )
 
         records = self.hash_events(file, is_open, describe)

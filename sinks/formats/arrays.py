@@ -10,6 +10,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.events import ANONYMOUS_UNIT_PREFIX
 from contracts.metrics.conditions import Condition
 from contracts.wire.columns import plain_type
 from contracts.wire.spellings import call_field, other_spellings
@@ -218,6 +219,12 @@ def id_lookup(attributes: pa.ChunkedArray | pa.Array, name: str) -> pa.Array:
     ids = map_lookup(attributes, name)
     is_empty = pc.equal(ids, "")
     return pc.if_else(is_empty, None, ids.cast(pa.string())) if is_empty.true_count else ids
+
+
+def has_user(events: pa.Table) -> Booleans:
+    """Return which events without a flag are of a real unit, and not of a request that has none, as a job's."""
+    own_units = pc.binary_join_element_wise(ANONYMOUS_UNIT_PREFIX, events["user_request_id"].cast(pa.string()), "")
+    return ~np.asarray(pc.equal(events["unit_id"], own_units).fill_null(fill_value=False))
 
 
 def number_lookup(values: pa.ChunkedArray | pa.Array, field: str) -> pa.Array:

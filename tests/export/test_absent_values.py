@@ -52,6 +52,15 @@ def test_a_window_without_the_event_has_zero_but_a_rating_and_an_unknown_amount_
     assert exported.play.ask(FACTS.format("live_facts WHERE NOT is_final")) == [("open", {"bought": 0, "refunds": 0})]
 
 
+def test_feedback_on_a_request_without_a_user_leaves_the_zero_even_after_it_expires(exported):
+    visit(exported.play, 1, "ada")
+    exported.play.send("outcomes", 1, "request:r1", None, event="purchase", userRequestId="r1")
+    visit(exported.play, 9, "bob")
+    assert [metrics["bought"] for metrics in facts_of(exported).values()] == [0]
+    expire(exported.play, events=5 * DAY)
+    assert [metrics["bought"] for metrics in facts_of(exported).values()] == [0]
+
+
 @pytest.mark.nightly
 def test_a_metric_has_no_zero_once_any_of_its_events_joins_no_fact(exported):
     visit(exported.play, 1, "ada")

@@ -14,7 +14,8 @@ by_version AS (
     FROM declared
     {% if finds_unjoined %}
     ANTI JOIN (
-        SELECT event FROM unit_events WHERE kind = 'outcome'
+        -- Feedback on a request without a user is of no unit, so it makes no 0 false.
+        SELECT event FROM unit_events WHERE kind = 'outcome' AND unit_id IS DISTINCT FROM 'request:' || user_request_id
         UNION SELECT name FROM source.deleted_names WHERE kind = 'outcome'
     ) USING (event)
     {% endif %}
