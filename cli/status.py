@@ -193,7 +193,7 @@ def _describe_relay(status: PipelineStatus) -> str:
     lines = [f"{source.waiting:,} waiting in {safe_text(source.topic)}" for source in status.sources]
     lines += [f"paused: {safe_text(source.trouble)}" for source in status.sources if source.trouble][:1]
     if status.relay_dead_letters:
-        lines.append(f"dead letters: {status.relay_dead_letters:,}; after a fix: evidence relay --retry")
+        lines.append(f"dead letters: {status.relay_dead_letters:,}; evidence relay --retry after a fix, or --dismiss")
     if status.relay_unknown:
         lines.append(f"unknown: {safe_text(status.relay_unknown)}")
     return "\n".join(lines)

@@ -18,7 +18,7 @@ UnitIds = Literal["never", "in_rows", "erased", "fixed", "mirrored", "cached", "
 - `mirrored`: the files repeat the flag service's rules, so an erased ID would return. The command exits 4.
 - `cached`: the files are copies of other files, and are deleted if they have the ID.
 - `derived`: the files are computed from rows, and may also name a unit's traces, so all of them are deleted.
-- `in_journal`: the command deletes its own file when it ends.
+- `in_journal`: the command finishes each journal's request, and then deletes the file.
 """
 
 
@@ -71,7 +71,7 @@ class Folder(StrEnum):
         "never",
         "each worker's report on its partitions, the relay and the rules; the retention periods; the confirmed time",
     )
-    RELAY = "relay", "never", "counts of the relay's dead letters"
+    RELAY = "relay", "never", "counts of the relay's dead letters, and its offsets"
     BUNDLES = "bundles", "cached", "on a bucket, copies of `contracts/`, `releases/` and `steps/` in one file each"
     REPLAYS = "replays", "erased", "the history of replayed, dismissed and waived dead letters"
     IMPORTS = "imports", "erased", "the files, options and open questions of local imports"

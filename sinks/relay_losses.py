@@ -1,4 +1,4 @@
-"""What the relay could not publish: its dead letters, and their counts, which a worker keeps in the lake."""
+"""The relay's dead letters, and what a worker keeps in the lake: their counts, and how far the relay has read."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
@@ -65,6 +65,30 @@ class RelayLosses(msgspec.Struct, frozen=True):
     """For each partition, the first offset that has not been dismissed."""
 
 
+class SourcePosition(msgspec.Struct, frozen=True):
+    """How far the relays have read a partition of a source topic."""
+
+    topic: str
+    partition: int
+    offset: int
+    """The next offset to read."""
+    through: Instant | None = None
+    """The event time up to which the partition is relayed; None if workers do not wait for it."""
+
+
+class RelayMemory(RelayLosses, frozen=True):
+    """The whole of the lake's file. Readouts leave these further fields out, since they change every minute."""
+
+    topic_id: str = ""
+    """The ID of the dead-letter topic that was counted."""
+    positions: Sequence[SourcePosition] = ()
+
+    @property
+    def open_records(self) -> int:
+        """The number of lost records that are neither retried nor dismissed."""
+        return sum(letter.records for letter in self.letters if not letter.is_dismissed)
+
+
 def merge_letters(letters: Iterable[RelayLetter], key: Callable[[RelayLetter], object]) -> list[RelayLetter]:
     """Group letters by `key`. Return the newest letter of each group, with the group's total number of records."""
     groups: dict[object, RelayLetter] = {}
@@ -77,13 +101,22 @@ def merge_letters(letters: Iterable[RelayLetter], key: Callable[[RelayLetter], o
 
 def read_relay_losses(storage: Storage) -> RelayLosses | None:
     """Return the lake's counts of the relay's dead letters; None if no worker has seen a relay. Raises DamagedFile."""
-    try:
-        return msgspec.json.decode(storage.read(_FILE), type=RelayLosses)
-    except FileNotFoundError:
-        return None
-    except ValueError:
-        raise DamagedFile(f"{_FILE} is damaged; delete it, and restart the workers") from None
+    return _read(storage, RelayLosses)
+
+
+def read_relay_memory(storage: Storage) -> RelayMemory:
+    """Return all that the lake knows about the relay. Raises DamagedFile."""
+    return _read(storage, RelayMemory) or RelayMemory()
 
 
 def write_relay_losses(storage: Storage, losses: RelayLosses) -> None:
     storage.replace(_FILE, msgspec.json.encode(losses))
+
+
+def _read[T](storage: Storage, fields: type[T]) -> T | None:
+    try:
+        return msgspec.json.decode(storage.read(_FILE), type=fields)
+    except FileNotFoundError:
+        return None
+    except ValueError:
+        raise DamagedFile(f"{_FILE} is damaged; delete it, and restart the workers") from None

@@ -5,19 +5,12 @@ The offsets belong to the group, and not to the topics that it fills. With new t
 
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
-from typing import Final
 
-from contracts.errors import KafkaError, WrongLake
+from contracts.errors import WrongLake
 from contracts.records import TopicOffsets
-from operations.relay.corrections import SOURCE_HEADER
 from runtime.kafka.group_offsets import CommittedOffset
-from runtime.kafka.ranges import read_ranges
 from runtime.kafka.relay_progress import read_mark, relay_group
-from runtime.kafka.topics import topic_offsets
 from runtime.settings import Settings
-
-_SAMPLE: Final = 1_000
-"""How many of each partition's oldest events are searched for a relay's header."""
 
 
 def destination_of(topics: Mapping[str, TopicOffsets]) -> str:
@@ -30,20 +23,6 @@ def check_destination(settings: Settings, commits: Iterable[CommittedOffset], de
     """Raise WrongLake if these offsets have filled other topics than `destination`."""
     if {read_mark(commit.metadata).destination for commit in commits} - {"", destination}:
         raise other_topics_error(settings)
-
-
-def finds_relayed_events(settings: Settings) -> bool:
-    """Return whether the oldest events prove that a relay has run. False if this user may not read them."""
-    try:
-        oldest = {
-            (name, number): range(first, min(first + _SAMPLE, topic.end[number]))
-            for name, topic in topic_offsets(settings).items()
-            for number, first in topic.first.items()
-        }
-        headers = (dict(event.headers() or ()) for event in read_ranges(settings, oldest))
-        return any(SOURCE_HEADER in names for names in headers)
-    except KafkaError:
-        return False
 
 
 def other_topics_error(settings: Settings) -> WrongLake:

@@ -18,6 +18,7 @@ from operations.relay.corrections import SOURCE_HEADER, RetryCorrections
 from operations.relay.sources import record_id
 from operations.source_files.mapping import MappedEvent, MappedRecord, mark_unreadable
 from runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS
+from runtime.kafka.relay_memory import NOTE_KEY, RelayNote
 from runtime.kafka.relay_progress import relay_dead_letter_topic
 from runtime.kafka.topics import TIMEOUT_S, await_fault, offsets_of
 from runtime.logs import CLIENT_LOG
@@ -161,6 +162,10 @@ class RelayPublisher:
     def requeue_letter(self, letter: RelayLetter) -> None:
         """Queue a dead letter without counting it."""
         self._produce([(self._letter_topic, encode_event(letter), letter.position, None)])
+
+    def note(self, note: RelayNote) -> None:
+        """Queue a note for the lake."""
+        self._produce([(self._letter_topic, encode_event(note), NOTE_KEY, None)])
 
     def flush(self) -> None:
         """Wait until brokers have everything. Raises KafkaError if they refuse a record, or on giving up."""

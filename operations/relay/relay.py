@@ -8,11 +8,10 @@ import logging
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import datetime
-from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +25,7 @@ from contracts.records import TopicOffsets
 from contracts.text.one_line import safe_text
 from contracts.times import to_microseconds
 from contracts.wire.markers import DELETED_MARKER
-from operations.relay.continuity import check_destination, destination_of, finds_relayed_events, other_topics_error
+from operations.relay.continuity import check_destination, destination_of, other_topics_error
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import ReadRecord, RelayPublisher, TopicTally
 from operations.relay.source_ends import SourceEnds, TopicEnds
@@ -36,10 +35,11 @@ from runtime.clock import Clock
 from runtime.end_marks import EndMarks
 from runtime.kafka.group_offsets import CommittedOffset, committed_offsets
 from runtime.kafka.ranges import BATCH, END_OF_PARTITION, WAIT_S, PartitionKey, new_consumer
-from runtime.kafka.relay_progress import RelayMark, oldest_mark, read_mark, relay_dead_letter_topic, relay_group
-from runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, topic_exists, topic_offsets
+from runtime.kafka.relay_memory import Skipped, Stopped
+from runtime.kafka.relay_progress import RelayMark, oldest_mark, read_mark, relay_group
+from runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
 from runtime.settings import Settings
-from sinks.relay_losses import RelayLetter
+from sinks.relay_losses import RelayLetter, SourcePosition
 
 log = logging.getLogger(__name__)
 
@@ -119,8 +119,6 @@ class Relay:
         own_topics = topic_offsets(settings)  # raises if one is missing
         self._destination = destination_of(own_topics)
         admin = await_brokers(settings.librdkafka())
-        has_events = any(end for topic in own_topics.values() for end in topic.end.values())
-        self._may_have_run = has_events and topic_exists(admin, relay_dead_letter_topic(settings))
         self.started_at = self._clock.now()
         self._offsets_at_start = offsets_of(admin, self.sources)
         for topic in self.sources.keys() - self._offsets_at_start.keys():
@@ -163,7 +161,7 @@ class Relay:
                         self._reload()
                         self._report(progress)
                         due_s = time.monotonic() + COMMIT_INTERVAL_S
-                self._commit()
+                self._leave_partitions()
             finally:
                 self.partitions = {}  # after an error, closing the consumer must not commit offsets
 
@@ -239,25 +237,21 @@ class Relay:
                 RelayLetter(*partition_key, offsets.start, self._clock.now() // 1000, reason, lost, len(offsets))
             )
 
-    def _report_missing_offsets(self, topics: Mapping[str, TopicOffsets]) -> None:
-        """Say that the group's offsets may have expired, as they do after a week without a relay.
+    def _note_skip(self, partition_key: PartitionKey, first: int) -> None:
+        """Note a start without an offset, after deleted records. Only the lake knows whether those were relayed."""
+        topic, number = partition_key
+        if source := self.sources.get(topic):
+            log.info("%s/%d has no offset of a relay; starting at its oldest record, %d", topic, number, first)
+            lost = source.mapping.possible_events
+            self.publisher.note(Skipped(topic, number, first, self._clock.now() // 1000, lost))
 
-        Nobody can tell then whether the records that Kafka has deleted were relayed. So if a relay is known to have
-        run, each such topic gets a dead letter that asks for a person, but counts as no loss.
-        """
-        log.warning(
-            "the group %s has no offsets, so this relay starts at the oldest records; if a relay has run before, "
-            "its offsets are gone, records may have expired unread, and the others are published again and count once",
-            relay_group(self._settings),
-        )
-        if not finds_relayed_events(self._settings):
-            return
-
-        reason = "earlier offsets of the relay are gone, so records may have expired unread"
-        for name, topic in topics.items():
-            number, first = max(topic.first.items(), key=itemgetter(1))
-            if first:
-                self.publisher.refuse(RelayLetter(name, number, first - 1, self._clock.now() // 1000, reason, lost=()))
+    def _leave_partitions(self) -> None:
+        """Commit the offsets for the last time, and note them for the lake."""
+        self._commit()
+        for (topic, number), partition in self.partitions.items():
+            through = partition.relayed_through if topic in self.sources else None
+            self.publisher.note(Stopped(SourcePosition(topic, number, partition.next_offset, through)))
+        self.publisher.flush()
 
     def _warn_once(self, text: str) -> None:
         if text not in self._logged:
@@ -359,9 +353,6 @@ class Relay:
         commits, topics = self._fetch_offsets({assignment.topic for assignment in assigned})
         self.partitions = {}
         check_destination(self._settings, commits.values(), self._destination)
-        if self._may_have_run and not commits:
-            self._report_missing_offsets(topics)
-        self._may_have_run = False
 
         for assignment in assigned:
             topic = assignment.topic
@@ -371,6 +362,8 @@ class Relay:
             have_unread_records_expired = 0 <= commit.offset < first
             if have_unread_records_expired:
                 self._report_expired((topic, number), range(commit.offset, first))
+            elif commit.offset < 0 < first:
+                self._note_skip((topic, number), first)
             end = self._offsets_at_start[topic].end.get(number, 0) if self._stop_at_end else sys.maxsize
             at_start = self._offsets_at_start.get(topic)
             is_added = commit.offset < 0 and at_start is not None and number >= at_start.partitions
@@ -399,7 +392,7 @@ class Relay:
     def _on_revoke(self, consumer: Consumer, revoked: list[TopicPartition]) -> None:
         """Commit the progress, and give up all partitions, when the group rebalances."""
         if self.partitions:
-            self._commit()
+            self._leave_partitions()
         self._on_lost(consumer, revoked)
 
     def _on_lost(self, _consumer: Consumer, _lost: list[TopicPartition]) -> None:

@@ -18,11 +18,20 @@ from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import RelayPublisher
 from operations.relay.sources import load_sources, no_sources_error
 from operations.source_directory import source_texts
-from pipeline.telemetry.relay_loss_recorder import read_letters, waiting_offsets
 from runtime.clock import Clock
 from runtime.kafka.group_offsets import committed_offsets
 from runtime.kafka.ranges import PartitionKey, new_consumer, read_ranges
-from runtime.kafka.relay_progress import read_mark, relay_dead_letter_topic, relay_group, retry_group
+from runtime.kafka.relay_memory import (
+    Dismissed,
+    RelayNote,
+    Retired,
+    Retried,
+    letter_topic,
+    read_letters,
+    read_notes,
+    settled_offsets,
+)
+from runtime.kafka.relay_progress import read_mark, relay_group
 from runtime.kafka.topics import (
     TIMEOUT_S,
     await_brokers,
@@ -32,7 +41,7 @@ from runtime.kafka.topics import (
     topic_offsets,
 )
 from runtime.settings import Settings
-from sinks.relay_losses import RelayLetter
+from sinks.relay_losses import RelayLetter, RelayMemory
 
 log = logging.getLogger(__name__)
 
@@ -91,8 +100,8 @@ class RelayRetry:
             for deletion in self.corrections.retractions():
                 self.publisher.retract(deletion)
             self.publisher.flush()
-        name = relay_dead_letter_topic(self._settings)
-        _commit(self._settings, [TopicPartition(name, number, end) for number, end in ends.items()])
+            self.publisher.note(Retried(ends))  # only now that the brokers have all events
+            self.publisher.flush()
 
     def _relay(self, message: Message) -> None:
         topic = message.topic()
@@ -129,18 +138,19 @@ class RelayRetry:
 
 def dismiss_relay_letters(settings: Settings) -> None:
     """Hide all present dead letters from the status and the pages. Their records still count as lost."""
-    retried, ends = waiting_offsets(settings)
-    name = relay_dead_letter_topic(settings)
-    _commit(settings, [TopicPartition(name, number, retried.get(number, 0), str(end)) for number, end in ends.items()])
+    if topic := letter_topic(settings):
+        _publish_note(settings, Dismissed(dict(topic.end)))
 
 
 def retire_relay(settings: Settings) -> None:
-    """Delete the relays' consumer group, so that workers no longer wait for them."""
+    """Delete the relays' consumer group, and let the lake forget its offsets, so that workers no longer wait."""
     group = relay_group(settings)
     admin = await_brokers(settings.librdkafka())
     fault = await_fault(admin.delete_consumer_groups([group], request_timeout=TIMEOUT_S)[group])
     if fault is not None and fault.code() != Code.GROUP_ID_NOT_FOUND:
         raise KafkaError(f"cannot delete the group {group}: {fault.str()}; stop all relays first")
+    if letter_topic(settings):
+        _publish_note(settings, Retired())
 
 
 def adopt_topics(settings: Settings) -> None:
@@ -152,21 +162,26 @@ def adopt_topics(settings: Settings) -> None:
         if metadata:
             mark = msgspec.structs.replace(read_mark(metadata), destination=destination)
             offsets.append(TopicPartition(topic, partition, offset, msgspec.json.encode(mark).decode()))
-    _commit_to(settings, group, offsets, "stop all relays first")
 
-
-def _commit(settings: Settings, offsets: list[TopicPartition]) -> None:
-    """Commit the retry group's offsets in the dead-letter topic: see `SettledOffsets`."""
-    _commit_to(
-        settings, retry_group(settings), offsets, "nothing is lost, but the count of dead letters stays too high"
-    )
-
-
-def _commit_to(settings: Settings, group: str, offsets: list[TopicPartition], on_failure: str) -> None:
     with closing(new_consumer(settings, group)) as consumer:
         try:
             consumer.poll(0)  # fetches the token of OAUTHBEARER
             if offsets:
                 consumer.commit(offsets=offsets, asynchronous=False)
         except KafkaException as error:
-            raise KafkaError(f"cannot commit to the group {group}: {error.args[0].str()}; {on_failure}") from None
+            problem = f"cannot commit to the group {group}: {error.args[0].str()}"
+            raise KafkaError(f"{problem}; stop all relays first") from None
+
+
+def waiting_offsets(settings: Settings) -> tuple[dict[int, int], dict[int, int]]:
+    """Return the start offsets and end offsets, by partition, of the relay's dead letters that await a retry."""
+    topic = letter_topic(settings)
+    ends = dict(topic.end) if topic else {}
+    retried, _ = settled_offsets(settings, [*read_notes(settings, {}, ends)], RelayMemory())
+    return retried, ends
+
+
+def _publish_note(settings: Settings, note: RelayNote) -> None:
+    with closing(RelayPublisher(settings, await_brokers(settings.librdkafka()), give_up=lambda: False)) as publisher:
+        publisher.note(note)
+        publisher.flush()

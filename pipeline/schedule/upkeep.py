@@ -17,7 +17,7 @@ from pipeline.checks.topic_watch import TopicSettingsWatch
 from pipeline.flag_files.in_use import FlagsInUse
 from pipeline.guard.value_watch import ValueWatch
 from pipeline.partitions.owned import OwnedPartitions
-from pipeline.telemetry.relay_loss_recorder import RelayLossRecorder
+from pipeline.telemetry.relay_recorder import RelayRecorder
 from runtime.clock import Clock
 from runtime.kafka.relay_progress import RelayWatch
 from runtime.settings import Settings
@@ -50,16 +50,15 @@ class Upkeep:
     def __post_init__(self) -> None:
         """Create the parts that only these loops use."""
         self.topic_settings = TopicSettingsWatch(self.settings)
-        self._relay_losses = RelayLossRecorder(self.settings, self.storage)
+        self._relay_recorder = RelayRecorder(self.settings, self.storage)
 
     def loops(self) -> list[Coroutine[Any, Any, None]]:
         """Return the loops, which run until they are cancelled."""
         return [self._watch_lake(), self._watch_topics(), self._watch_relays(), self._watch_relay_losses()]
 
     async def count_relay_losses(self, *, is_last: bool = False) -> None:
-        if self.relays.progress and self.partitions.is_leader:
-            sources = {source.topic for source in self.relays.progress.sources}
-            await asyncio.to_thread(self._relay_losses.update, sources, is_last=is_last)
+        if (self.relays.progress or self.relays.has_letter_topic) and self.partitions.is_leader:
+            await asyncio.to_thread(self._relay_recorder.update, is_last=is_last)
 
     async def _watch_lake(self) -> None:
         dropped_at = self.clock.mono()

@@ -1,31 +1,33 @@
 """Reads the progress of the relays, and limits watermarks to that progress.
 
 Relays commit a `RelayMark` as the metadata of each offset in their consumer group. While records wait in a source
-topic, events after its mark may still come, so no window closes beyond it. That holds for a stopped relay too.
+topic, events after its mark may still come, so no window closes beyond it. That holds for a stopped relay too,
+also after Kafka has deleted its offsets: the lake remembers them.
 """
 
 import logging
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Self
+from typing import Final
 
 import msgspec
 from confluent_kafka.admin import AdminClient
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import MINUTE, Duration, Instant
-from contracts.errors import KafkaError, NotPermitted
+from contracts.errors import KafkaError, LakeError, NotPermitted, StorageUnavailable
 from contracts.records import TopicOffsets
 from runtime.end_marks import EndMarks
 from runtime.kafka.group_offsets import CommittedOffset, committed_offsets, subscribed_topics
 from runtime.kafka.topics import await_brokers, offsets_of, topic_exists
 from runtime.settings import Settings
+from sinks.relay_losses import SourcePosition
 from sinks.worker_reports import RelayReport
 
 log = logging.getLogger(__name__)
 
-_PERMISSIONS_INTERVAL: Final = MINUTE
+_CHECK_INTERVAL: Final = MINUTE
 
 MAX_RELAY_LAG: Final = 2 * MINUTE
 """The lag from which a relay counts as behind. A running relay commits every few seconds."""
@@ -89,24 +91,6 @@ class RelayProgress:
         return sum(source.waiting for source in self.sources if source.is_behind(now))
 
 
-class SettledOffsets(NamedTuple):
-    """How far the relay's dead letters are settled, by partition of their topic.
-
-    The retry group commits the first as its offsets, and the second as their metadata. So a retry ends a dismissal.
-    """
-
-    retried: dict[int, int]
-    dismissed: dict[int, int]
-
-    @classmethod
-    def read(cls, settings: Settings) -> Self:
-        commits = committed_offsets(settings, retry_group(settings))
-        return cls(
-            {commit.partition: commit.offset for commit in commits if commit.offset},
-            {commit.partition: int(commit.metadata) for commit in commits if (commit.metadata or "").isdecimal()},
-        )
-
-
 class RelayLimit:
     """Limits the watermark of one partition to the event time up to which it has read all relayed events. Pure."""
 
@@ -135,8 +119,21 @@ class RelayLimit:
 class RelayWatch:
     """A worker's view of the relays."""
 
-    def __init__(self, settings: Settings, clock: Callable[[], Instant], mono: Callable[[], Instant]) -> None:
-        """Read the progress once. Raises KafkaUnavailable if no broker answers."""
+    def __init__(
+        self,
+        settings: Settings,
+        clock: Callable[[], Instant],
+        mono: Callable[[], Instant],
+        remembered: Callable[[], Sequence[SourcePosition]] = tuple,
+    ) -> None:
+        """Read the progress once. Raises KafkaUnavailable if no broker answers.
+
+        `remembered` is as in `read_relay_progress`. It is called at most once a minute, since it reads the lake.
+        """
+        self._remembered = remembered
+        self._positions: Sequence[SourcePosition] | None = None
+        self.has_letter_topic = False
+        """Whether a relay has ever started, even if it is retired."""
         self._settings = settings
         self._clock = clock
         self._mono = mono
@@ -156,9 +153,11 @@ class RelayWatch:
                 self._client = await_brokers(self._settings.librdkafka())
             self._client.poll(0)  # renews the token of OAUTHBEARER
             now = self._clock()
-            self.progress = read_relay_progress(self._client, self._settings, now)
-            if now - self._checked_at >= _PERMISSIONS_INTERVAL:
+            self.progress = read_relay_progress(self._client, self._settings, now, self._remembered_positions)
+            if now - self._checked_at >= _CHECK_INTERVAL:
                 self._checked_at = now
+                self._positions = None
+                self.has_letter_topic = topic_exists(self._client, relay_dead_letter_topic(self._settings))
                 check_sources_visible(self._client, self._settings, self.progress)
                 self._refusal = ""
         except NotPermitted as error:
@@ -171,8 +170,15 @@ class RelayWatch:
             self._client = None  # connect anew, since the brokers may have restarted
             self.failing_since = self.failing_since or began
             return self.progress
+        except LakeError, StorageUnavailable:  # checkpoints report what is wrong with the lake
+            return self.progress
         self.failing_since = None
         return self.progress
+
+    def _remembered_positions(self) -> Sequence[SourcePosition]:
+        if self._positions is None:
+            self._positions = self._remembered()
+        return self._positions
 
     def backlog(self) -> int:
         """Return the number of unrelayed records in the source topics where the relay is lagging."""
@@ -184,7 +190,7 @@ def relay_group(settings: Settings) -> str:
 
 
 def retry_group(settings: Settings) -> str:
-    """Return the group whose offset says how far the relay's dead letters were retried."""
+    """Return the group in whose name retries and workers read single records."""
     return f"{relay_group(settings)}-retry"
 
 
@@ -192,12 +198,18 @@ def relay_dead_letter_topic(settings: Settings) -> str:
     return re.sub(r"[^A-Za-z0-9._-]", "_", relay_group(settings)) + DLQ_SUFFIX
 
 
-def read_relay_progress(client: AdminClient, settings: Settings, now: Instant) -> RelayProgress | None:
-    """Return the progress; None if no relay has run. Raises NotPermitted, or another KafkaError."""
+def read_relay_progress(
+    client: AdminClient, settings: Settings, now: Instant, remembered: Callable[[], Sequence[SourcePosition]] = tuple
+) -> RelayProgress | None:
+    """Return the progress; None if no relay has run. Raises NotPermitted, or another KafkaError.
+
+    If the relays' group has no offsets, the `remembered` positions replace them.
+    """
     if not topic_exists(client, relay_dead_letter_topic(settings)):  # every relay creates this topic when it starts
         return None
 
     commits = [commit for commit in committed_offsets(settings, relay_group(settings)) if commit.metadata]
+    commits = commits or [_as_commit(position) for position in remembered() if position.through is not None]
     topics = offsets_of(client, {commit.topic for commit in commits}) if commits else {}
 
     if not topics:
@@ -208,6 +220,11 @@ def read_relay_progress(client: AdminClient, settings: Settings, now: Instant) -
     invalid_files = sorted({file for mark in marks for file in mark.invalid_files})
     invalid_since = min((mark.invalid_since for mark in marks if mark.invalid_files), default=0)
     return RelayProgress(sources, offsets_of(client, settings.topics), invalid_files, invalid_since)
+
+
+def _as_commit(position: SourcePosition) -> CommittedOffset:
+    mark = msgspec.json.encode(RelayMark(position.through or 0)).decode()
+    return CommittedOffset(position.topic, position.partition, position.offset, mark)
 
 
 def _source_progress(
@@ -237,20 +254,6 @@ def check_sources_visible(client: AdminClient, settings: Settings, progress: Rel
     is_stopped = topics == set()
     if is_stopped and progress is None and not committed_offsets(settings, group):
         raise NotPermitted(f"the group {group} shows no offsets; give this user Describe on its source topics")
-
-
-def count_relay_dead_letters(client: AdminClient, settings: Settings) -> int:
-    """Return how many dead letters of the relay are neither retried nor dismissed. Raises KafkaError."""
-    name = relay_dead_letter_topic(settings)
-    topic = offsets_of(client, [name]).get(name)
-    if topic is None:
-        return 0
-    settled = SettledOffsets.read(settings)
-    waiting = 0
-    for number, end in topic.end.items():
-        start = max(topic.first[number], settled.retried.get(number, 0), settled.dismissed.get(number, 0))
-        waiting += max(end - start, 0)
-    return waiting
 
 
 def read_mark(metadata: str | None) -> RelayMark:

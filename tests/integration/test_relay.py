@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 import yaml
-from confluent_kafka import ConsumerGroupState, Producer, TopicPartition
+from confluent_kafka import ConsumerGroupState, Producer
 from confluent_kafka.admin import NewPartitions, NewTopic
 
 from contracts.errors import RegistryUnavailable, WrongLake
@@ -23,7 +23,7 @@ from operations.status import read_status
 from runtime import settings as settings_module
 from runtime.clock import Clock
 from runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
-from runtime.kafka.relay_progress import count_relay_dead_letters, relay_dead_letter_topic, relay_group
+from runtime.kafka.relay_progress import relay_dead_letter_topic, relay_group
 from runtime.kafka.topics import await_brokers, offsets_of
 from tests.support.commands import environment, running
 from tests.support.deployment.kubernetes import assert_valid
@@ -102,19 +102,19 @@ def test_unreadable_records_block_nothing_and_are_relayed_after_a_fix(relayed, c
     tally = relayed.relay_to_end()[topic]
     assert tally.dead_letters == {"events.0 has no unitId: user has no value": 2, "the value is not JSON": 1}
     assert relayed.units() == {"u0", "u3"}
-    assert count_relay_dead_letters(relayed.admin, relayed.settings) == 3
+    assert relayed.memory().open_records == 3
 
     relayed.source("calls", CALLS.replace("unitId: user,", "unitId: [user, customer],"))
     retried = relayed.deployment.evidence("relay", "--retry")
     assert retried.returncode == 4
     assert f"{topic}: 3 records gave 2 exposures, 2 outcomes\n  1 dead letter: the value is not JSON" in retried.stdout
     assert relayed.units() == {"u0", "u1", "u2", "u3"}
-    assert count_relay_dead_letters(relayed.admin, relayed.settings) == 1
+    assert relayed.memory().open_records == 1
 
     (relayed.settings.sources / "calls.yaml").unlink()
     relayed.source("other", CALLS)
     RelayRetry(relayed.settings).run()
-    assert count_relay_dead_letters(relayed.admin, relayed.settings) == 1  # kept for a relay that has the file
+    assert relayed.memory().open_records == 1  # kept for a relay that has the file
 
     written = [*relayed.settings.topics, relay_dead_letter_topic(relayed.settings)]
     values = [(message.key(), message.value(), message.headers()) for name in written for message in relayed.read(name)]
@@ -403,33 +403,3 @@ def test_a_running_relay_stops_when_a_topic_is_replaced(relayed):
         recreate_outcomes(relayed)
         assert process.wait(60)
     assert "has filled other topics" in log.read_text()
-
-
-@pytest.mark.nightly
-def test_a_first_start_has_no_dead_letter_although_an_administrator_has_created_their_topic(relayed):
-    name = relay_dead_letter_topic(relayed.settings)
-    relayed.admin.create_topics([NewTopic(name, 1, 1)])[name].result()
-    until(lambda: offsets_of(relayed.admin, [name]))
-    relayed.publish(relayed.settings.outcomes_topic, [{"event": "done", "unitId": "of a service"}])
-    assert not relay_after_expiry(relayed, relayed.source("calls", CALLS, partitions=1))
-
-
-def relay_after_expiry(relayed, topic):
-    relayed.publish(topic, map(call, range(3)))
-    end = offsets_of(relayed.admin, [topic])[topic].end[0]
-    [deletion] = relayed.admin.delete_records([TopicPartition(topic, 0, end - 1)]).values()
-    deletion.result()
-    return relayed.relay_to_end()[topic].dead_letters
-
-
-@pytest.mark.nightly
-def test_a_relay_says_that_its_offsets_are_gone_unless_it_is_new(relayed, caplog):
-    topic = relayed.source("calls", CALLS, partitions=1)
-    assert not relay_after_expiry(relayed, topic)
-    assert "has no offsets" not in caplog.text
-
-    retire_relay(relayed.settings)  # deletes the group, as Kafka does after a week
-    [reason] = relay_after_expiry(relayed, topic)
-    assert "records may have expired unread" in reason
-    assert "has no offsets" in caplog.text
-    assert not relayed.relay_to_end()[topic].dead_letters

@@ -14,15 +14,14 @@ from confluent_kafka import TopicPartition
 
 from operations.forget.request import ErasureRequest
 from operations.relay import relay as relay_module
-from operations.relay.retry import RelayRetry
+from operations.relay.retry import RelayRetry, waiting_offsets
 from operations.relay.trial import try_sources
-from pipeline.telemetry.relay_loss_recorder import read_letters, waiting_offsets
 from readout.decide.readout import readout
 from readout.observe.data_quality.dead_letters import count_relay_letters
 from readout.observe.lake import observe
 from readout.show.web.dead_letters import dead_letters_page
 from runtime.clock import Clock
-from runtime.kafka.relay_progress import count_relay_dead_letters
+from runtime.kafka.relay_memory import read_letters
 from runtime.kafka.topics import offsets_of
 from sinks.relay_losses import read_relay_losses
 from sinks.storage import open_storage
@@ -206,7 +205,7 @@ def test_dead_letters_that_no_retry_can_repair_are_dismissed_and_still_count_as_
         relayed.relay_to_end()
         relayed.deployment.read_to_end()
         on_page = sum(letter.records for letter in count_relay_letters(relayed.settings.lake, None))
-        assert count_relay_dead_letters(relayed.admin, relayed.settings) == on_page
+        assert relayed.memory().open_records == on_page
         losses = read_relay_losses(open_storage(relayed.settings.lake))
         return on_page, sum(letter.records for letter in losses.letters)
 

@@ -56,7 +56,7 @@ def test_a_worker_sees_progress_again_after_the_broker_was_away(monkeypatch):
         clients.append(SimpleNamespace(poll=lambda _: None, is_lost=False))
         return clients[-1]
 
-    def read(client, _settings, now):
+    def read(client, _settings, now, _remembered):
         if client.is_lost:
             raise KafkaUnavailable("timed out")
         return progress(now, 0)

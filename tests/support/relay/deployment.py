@@ -5,13 +5,16 @@ import threading
 import time
 from contextlib import contextmanager
 
+from confluent_kafka import TopicPartition
 from confluent_kafka.admin import NewTopic
 
 from operations.relay.relay import Relay
 from runtime.clock import Clock
 from runtime.kafka.ranges import read_ranges
+from runtime.kafka.relay_memory import recall_relay
 from runtime.kafka.relay_progress import read_relay_progress
 from runtime.kafka.topics import await_brokers, offsets_of
+from sinks.storage import open_storage
 from tests.support.relay.records import PROMPT
 
 CALLS = """\
@@ -64,6 +67,18 @@ class Relayed:
 
     def progress(self):
         return read_relay_progress(self.admin, self.settings, Clock().now())
+
+    def memory(self):
+        return recall_relay(self.settings, open_storage(self.settings.lake))
+
+    def lose_offsets(self, group):
+        """Delete a group, as Kafka does after a week without a commit."""
+        self.admin.delete_consumer_groups([group])[group].exception()
+
+    def expire(self, topic, offset):
+        offsets_of(self.admin, [topic])  # the client may still remember the topic as missing
+        [deletion] = self.admin.delete_records([TopicPartition(topic, 0, offset)]).values()
+        deletion.result()
 
     def relay_to_end(self):
         relay = Relay(self.settings, threading.Event(), stop_at_end=True)
