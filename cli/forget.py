@@ -22,6 +22,7 @@ from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from operations.forget import restoring
 from operations.forget.external_data import ExternalCopy, await_workers, copies_outside, source_topics
+from operations.forget.journal import unfinished_requests
 from operations.forget.request import ErasureRequest
 from runtime.clock import Clock
 from runtime.kafka.topic_checks import TopicDescription
@@ -89,6 +90,7 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
 ) -> None:
     """Permanently remove units from the lake while workers run, and list the other places that have copies.
 
+    Also finishes deletions that were interrupted.
     Exits 4 if an ID may still be in the lake; the output says where, and what to do.
     """
     settings = load()
@@ -105,7 +107,7 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
                 "a lake of local imports has no copy of its deletions; add --damaged-lake, or forget the IDs again"
             )
         ids, repeats = _find_returned_ids(settings, damaged_lake, uses_kafka=uses_kafka)
-    elif not (ids or attributes):
+    elif not (ids or attributes or unfinished_requests(open_storage(settings.lake))):
         raise SettingsError("nothing to forget: name a unit, --from or --attribute; see: evidence forget --help")
 
     erasure = ErasureRequest(
@@ -118,10 +120,9 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
         clock=Clock().now,
         new_id=lambda: uuid4().hex[:12],
     )
-    writes = not dry_run and bool(ids or attributes or repeats)
     with delayed_progress() as erasure.progress:
         wait = partial(await_workers, settings, erasure.progress) if uses_kafka else lambda: ""
-        erased = erasure.run(wait) if writes else erasure.preview()
+        erased = erasure.preview() if dry_run else erasure.run(wait)
     if rows := [
         line for line in erased.not_found if line in file_ids and column is None and re.search("[,;\t|]", line)
     ]:

@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
-from functools import partial
+from functools import cache, partial
 from typing import Final, Literal, NamedTuple
 
 from contracts.dead_letters import DLQ_SUFFIX
@@ -23,6 +23,7 @@ from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
 from contracts.text.formatting import count_of, duration
 from contracts.times import to_microseconds
+from operations.forget.journal import unfinished_requests
 from operations.incidents import IncidentReader
 from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_partitions
 from operations.recent_traffic import SAMPLE_SPAN, RecentTraffic
@@ -31,11 +32,11 @@ from pipeline.checks.retention_watch import TRUST_CLOCK, describe_overdue_deleti
 from pipeline.flag_files.directory import FlagFiles
 from pipeline.flag_files.in_use import known_flags
 from pipeline.telemetry.health import overdue_after
+from runtime.kafka.relay_memory import recall_relay
 from runtime.kafka.relay_progress import (
     RelayProgress,
     SourceProgress,
     check_sources_visible,
-    count_relay_dead_letters,
     read_relay_progress,
 )
 from runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
@@ -189,9 +190,9 @@ class PipelineStatus:
     sources: Sequence[SourceProgress] = ()
     """How far `evidence relay` has read each of its topics."""
     relay_dead_letters: int = 0
-    """The number of dead letters that wait for `evidence relay --retry`."""
+    """The number of source records that are lost, and neither retried nor dismissed."""
     relay_unknown: str = ""
-    """The permission error, if any, that hides part of the relays' state."""
+    """The error, if any, such as a missing permission, that hides part of the relays' state."""
     rolled_back: Sequence[StoppedHarm] = ()
     risks: Sequence[PipelineBlocker] = ()
     """Overdue deletions, retention periods that are too short for a test, and lossy settings of topics."""
@@ -223,7 +224,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
     except SettingsError:  # this machine may have no flag files
         flags = FlagFiles()
 
-    kafka = _read_kafka(settings, flags.contracts, now)
+    kafka = _read_kafka(settings, storage, flags.contracts, now)
     input_topics = {name: kafka.topics[name] for name in settings.topics if name in kafka.topics}
     records = _read_health_records(storage, kafka, now)
     health = assess_health(records, now)
@@ -327,7 +328,7 @@ class _KafkaState:
     relay_unknown: str = ""
 
 
-def _read_kafka(settings: Settings, contracts: ContractBook, now: Instant) -> _KafkaState:
+def _read_kafka(settings: Settings, storage: Storage, contracts: ContractBook, now: Instant) -> _KafkaState:
     """Ask the brokers about the topics and the relays. An outage or a missing permission is part of the result."""
     kafka = _KafkaState([name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)])
     try:
@@ -338,10 +339,11 @@ def _read_kafka(settings: Settings, contracts: ContractBook, now: Instant) -> _K
         with suppress(KafkaError):  # the first rejections then stand in
             kafka.recent_offsets = first_offsets_between(client, settings.topics, now - SAMPLE_SPAN, now)
         try:
-            kafka.relay = read_relay_progress(client, settings, now)
+            memory = cache(lambda: recall_relay(settings, storage))
+            kafka.relay = read_relay_progress(client, settings, now, lambda: memory().positions)
             check_sources_visible(client, settings, kafka.relay)
-            kafka.relay_dead_letters = count_relay_dead_letters(client, settings) if kafka.relay else 0
-        except NotPermitted as error:
+            kafka.relay_dead_letters = memory().open_records if kafka.relay else 0
+        except (NotPermitted, DamagedFile) as error:
             kafka.relay_unknown = str(error)
     except KafkaUnavailable as error:
         text, _, fix = str(error).partition("; ")
@@ -559,7 +561,11 @@ def clock_risks(confirmed: ConfirmedTime | None, now: Instant) -> Iterator[Pipel
 def _deletion_risks(
     storage: Storage, manifests: Sequence[Manifest], records: ChainRecords, now: Instant
 ) -> Iterator[PipelineBlocker]:
-    """Yield a risk if rows had expired by the last worker's clock, which nothing has confirmed."""
+    """Yield a risk for an unfinished `evidence forget`, and for rows that expired by a clock that is unconfirmed."""
+    if unfinished_requests(storage):
+        text = "A deletion is unfinished, so the lake still has IDs that should be forgotten."
+        yield PipelineBlocker(text, "unless it is still running, finish it: evidence forget")
+
     workers_time = min(max((report.seen_at for report in records.reports), default=0), now)
     with suppress(DamagedFile):  # a damaged list of files is among the problems
         if overdue := describe_overdue_deletions(storage, recorded_policy(storage), manifests, workers_time):

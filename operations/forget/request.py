@@ -5,8 +5,8 @@
 3. Both steps are repeated once workers have read all records that were published before the request.
 4. The IDs are erased from histories, and tombstones keep the records from returning.
 
-Until the request is complete, a journal in the lake stores its units and the key for pseudonyms. So a killed command
-can be run again, even if it has already deleted the rows by which it found some units.
+Until the request is complete, a journal in the lake stores it, its units and the key for pseudonyms. So the next
+command finishes a killed request, even if that has deleted the rows by which it found some units.
 """
 
 import hashlib
@@ -16,13 +16,15 @@ import shlex
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Final
 
 import msgspec
 
 from contracts.durations import Instant
 from contracts.errors import DamagedFile, Fenced
+from contracts.text.formatting import count_of
+from operations.forget.journal import Journal, JournalFiles, unfinished_requests
 from operations.forget.subjects import Attribute, units_in_any_case, units_with_attributes
 from sinks.committing.commit import detect_fencing
 from sinks.committing.contract_store import stored_contracts
@@ -37,13 +39,6 @@ from sinks.storage.temporary import process_directory
 from unit_metrics.tasks.progress import Progress, no_progress
 
 _MAX_HINTS: Final = 10
-
-
-class _Journal(msgspec.Struct):
-    """The state of an unfinished request: the secret key of its pseudonyms, and the units found so far."""
-
-    key: bytes
-    units: set[str]
 
 
 @dataclass(slots=True)
@@ -77,6 +72,8 @@ class ErasureRequest:
     clock: Callable[[], Instant]
     new_id: Callable[[], str]
     progress: Progress = no_progress
+    resumes: JournalFiles | None = None
+    """The journal, if this request finishes that of another command."""
 
     def __post_init__(self) -> None:
         """Open the lake, and resume the journal of the same request if there is one.
@@ -101,11 +98,14 @@ class ErasureRequest:
 
         # A repetition that was killed recovers fewer IDs the next time, but must find its journal.
         request = msgspec.json.encode([lake_id, None if self.repeats else sorted(self.ids), sorted(self.attributes)])
-        self._journal_name = f"{Folder.FORGETTING}/{hashlib.sha256(request).hexdigest()[:32]}.json"
-        self._journal = _Journal(secrets.token_bytes(32), set())
-        with suppress(FileNotFoundError):
-            self._journal = msgspec.json.decode(self._storage.read(self._journal_name), type=_Journal)
+        self._files = self.resumes or JournalFiles(self._storage, hashlib.sha256(request).hexdigest()[:32])
+        self._journal = Journal(secrets.token_bytes(32), set(), {*self.ids}, {*self.attributes}, self.keep_facts)
+        with suppress(msgspec.DecodeError):  # a damaged journal of the same request is replaced
+            if earlier := self._files.read():
+                self._journal.key = earlier.key
+                self._journal.units = earlier.units
         self._result = ErasureResult()
+        self._has_damaged_partition = False
 
     def preview(self) -> ErasureResult:
         """Return what `run` would do, and write nothing."""
@@ -113,16 +113,75 @@ class ErasureRequest:
         remover = self._new_remover()
         for lineage in lineages(self._storage):
             self._result.rows.add(self._search_partition(remover, lineage))
+        if others := self._other_requests():
+            self._result.notes.append(f"The command would also finish {count_of(len(others), 'earlier deletion')}.")
         return self._finish(dry_run=True)
 
     def run(self, await_workers: Callable[[], str]) -> ErasureResult:
-        """Remove the units from the lake, add their tombstones, and return what was done and what remains.
+        """Carry out this request and all unfinished requests, and return what was done and what remains.
 
-        `await_workers` waits until the lake has all published records, or returns why it cannot. The removal is
-        repeated after that, for the records that were still in Kafka.
+        `await_workers` waits until the lake has all published records, or returns why it cannot.
         """
-        began = self.clock()
         process_directory()  # deletes the temporary files of commands that were killed
+        others = []
+        has_own_work = bool(self._requested_ids or self.repeats)
+        if has_own_work and self.keep_facts:  # no other request could find the facts that this one has renamed
+            self._files.save(self._journal)
+            others += self._finish_others(await_workers, keep_facts=False)
+        if has_own_work:
+            self._erase(await_workers)
+            self._files.delete()
+        if not (has_own_work and self.keep_facts):
+            others += self._finish_others(await_workers, keep_facts=False)
+        others += self._finish_others(await_workers, keep_facts=True)
+
+        result = self._result
+        for other in others:
+            result.rows.add(other.rows)
+            result.replaced.update(other.replaced)
+            result.remaining += other.remaining
+            result.incomplete_reason = result.incomplete_reason or other.incomplete_reason
+        result.remaining = [*dict.fromkeys(result.remaining)]
+        result.not_found = [identifier for identifier in result.not_found if identifier not in result.rows.units]
+        if others:
+            result.notes.append(f"This includes {count_of(len(others), 'earlier deletion')} that had not finished.")
+        return result
+
+    def _other_requests(self) -> list[str]:
+        return [name for name in unfinished_requests(self._storage) if name != self._files.request_id]
+
+    def _finish_others(self, await_workers: Callable[[], str], *, keep_facts: bool) -> Iterator[ErasureResult]:
+        """Finish the other journals that keep facts, or those that do not, and yield their results."""
+        for request_id in self._other_requests():
+            files = JournalFiles(self._storage, request_id)
+            try:
+                journal = files.read()
+            except msgspec.DecodeError:
+                problem = f"{Folder.FORGETTING}/{request_id}* is damaged; forget the IDs in it again, and delete it"
+                self._result.remaining.append(problem)
+                continue
+            if journal is None or keep_facts != (self.keep_facts if journal.keep_facts is None else journal.keep_facts):
+                continue
+
+            ids = journal.units if journal.ids is None else journal.ids
+            other = replace(
+                self, ids=ids, attributes=journal.attributes, keep_facts=keep_facts, repeats={}, resumes=files
+            )
+            yield other.resume(await_workers)
+
+    def resume(self, await_workers: Callable[[], str]) -> ErasureResult:
+        """Carry out another command's request. Nobody will repeat it, so its journal stays while work remains.
+
+        Unread records of its units are no such work, since tombstones drop them. But they may reveal further units.
+        """
+        self._erase(await_workers)
+        if not (self._has_damaged_partition or (self._result.incomplete_reason and self._attributes)):
+            self._files.delete()
+        return self._result
+
+    def _erase(self, await_workers: Callable[[], str]) -> None:
+        """Remove the units, and again after `await_workers` for the records that were in Kafka. Add tombstones."""
+        began = self.clock()
         self._find_units()
         remover = self._save_journal_and_new_remover()
         self._remove(remover)
@@ -148,9 +207,7 @@ class ErasureRequest:
         if self.repeats:
             self._tombstones.add_digests(self.repeats, self.new_id)
 
-        result = self._finish(dry_run=False)
-        self._storage.delete(self._journal_name)
-        return result
+        self._finish(dry_run=False)
 
     def _find_units(self) -> bool:
         """Add the matching units to the journal in memory, and find their lookalikes; return whether any is new."""
@@ -170,7 +227,7 @@ class ErasureRequest:
 
     def _save_journal_and_new_remover(self) -> UnitRemover:
         """Save the journal, so that a killed command can be resumed, and return a remover for its units."""
-        self._storage.replace(self._journal_name, msgspec.json.encode(self._journal))
+        self._files.save(self._journal)
         return self._new_remover()
 
     def _new_remover(self) -> UnitRemover:
@@ -213,6 +270,7 @@ class ErasureRequest:
             try:
                 matches.add(remover.forget(lineage.partition))
             except DamagedFile as error:
+                self._has_damaged_partition = True
                 self._result.remaining.append(f"partition {lineage.partition} was not changed: {error}")
         self._result.rows.add(matches)
         return matches.removed + matches.renamed
@@ -242,15 +300,14 @@ class ErasureRequest:
         ]
         result.remaining += map(_explain_remaining, sorted(result.rows.remaining))
         result.remaining += unreachable_files(self._storage, mentions)
-        result.remaining += self._describe_unsearchable(mentions)
+        result.remaining += self._describe_unsearchable()
         result.notes += self._notes(dry_run=dry_run)
         return result
 
-    def _describe_unsearchable(self, mentions: MentionEraser) -> Iterator[str]:
+    def _describe_unsearchable(self) -> Iterator[str]:
         """Yield a message for each place that may still hold an ID, but that this request cannot clean.
 
-        These are the closed windows of flags that do not store a requested attribute, and the journals of other
-        requests.
+        These are the closed windows of flags that do not store a requested attribute.
         """
         used = {version for manifest in self._manifests for version in manifest.contracts}
         # A flag file with a list of attributes stores only these attributes.
@@ -264,11 +321,6 @@ class ErasureRequest:
                     f"closed windows of {', '.join(flags)} cannot be searched by {name}, since the flag file does not "
                     "list it under attributes; look the units up in your own systems, and forget them by ID"
                 )
-
-        for name in set(self._storage.list(Folder.FORGETTING)) - {self._journal_name}:
-            with suppress(FileNotFoundError):
-                if mentions.in_text(self._storage.read(name).decode()):
-                    yield f"{name} is the journal of an unfinished evidence forget; run that command again"
 
     def _notes(self, *, dry_run: bool) -> Iterator[str]:
         """Yield hints for the user: IDs too short to search for, effects of --keep-facts, and related units."""

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from contracts.records import Record
 from contracts.wire.positions import PositionSet
+from operations.forget.journal import Journal, JournalFiles
 from operations.forget.records import ForgottenRecords
 from operations.forget.request import ErasureRequest, ErasureResult
 from operations.forget.restoring import Tombstones, lost_tombstones, read_tombstones, recover_ids
@@ -160,6 +161,75 @@ def test_a_killed_request_resumes_with_the_same_units(tmp_path: Path) -> None:
     world.work()
     forget(world, attributes=[("customer", "cust_0042")])
     assert files_naming(world, "chat_1") == []
+
+
+def kill(world: World, *ids: str, **options) -> None:
+    def die() -> str:
+        raise Killed
+
+    with pytest.raises(Killed):
+        forget(world, *ids, wait=die, **options)
+
+
+@pytest.mark.slow_variations
+@pytest.mark.parametrize("next_ids", [["chat_1", "chat_2"], ["chat_2"], []], ids=["longer", "other", "none"])
+def test_any_request_finishes_a_killed_request(tmp_path: Path, next_ids: list[str]) -> None:
+    world = World(tmp_path, 1)
+    world.publish(exposure("chat_1", 0), exposure("chat_3", 0, attributes={"customer": "cust_0042"}))
+    world.work()
+    world.publish(outcome("chat_3", 1), exposure("chat_4", 0, attributes={"customer": "cust_0042"}))
+    kill(world, "chat_1", attributes=[("customer", "cust_0042")])
+    world.work()
+    assert forget(world, *next_ids).remaining == []
+    assert [files_naming(world, name) for name in ("chat_1", "chat_3", "chat_4", "cust_0042")] == [[]] * 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("killed_keeps_facts", [False, True])
+def test_a_killed_request_keeps_its_choice_about_facts(tmp_path: Path, *, killed_keeps_facts: bool) -> None:
+    world = World(tmp_path, 1)
+    world.publish(exposure("other", 0))
+    world.work()
+    kill(world, "chat_1", "chat_2", keep_facts=killed_keeps_facts)
+    world.publish(exposure("chat_1", 0), exposure("chat_2", 0), exposure("chat_3", 0))
+    world.work("everything")
+    forget(world, "chat_2", "chat_3", keep_facts=not killed_keeps_facts)
+    assert world.query("SELECT left(unit_id, 5) FROM facts ORDER BY ALL") == [("forgo",), ("other",)]
+
+
+@pytest.mark.slow
+def test_a_killed_request_stays_while_unread_records_may_reveal_its_units(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    world.publish(exposure("other", 0))
+    world.work()
+    world.publish(exposure("chat_1", 0, attributes={"customer": "cust_0042"}))
+    kill(world, attributes=[("customer", "cust_0042")])
+    assert forget(world, "chat_2", wait=lambda: "no worker").incomplete_reason
+    world.work()
+    forget(world)
+    assert files_naming(world, "chat_1") == files_naming(world, "cust_0042") == []
+
+
+def test_the_journal_of_an_earlier_version_is_finished_and_a_damaged_journal_is_named(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    world.publish(exposure("chat_1", 0))
+    world.work()
+    world.storage.replace("forgetting/old.json", b'{"key": "a2V5", "units": ["chat_1"]}')
+    world.storage.replace("forgetting/damaged.json", b"{")
+    [problem] = forget(world, "chat_2").remaining
+    assert problem.startswith("forgetting/damaged* is damaged")
+    assert files_naming(world, "chat_1") == []
+
+
+def test_a_command_deletes_no_journal_that_another_has_saved_meanwhile(tmp_path: Path) -> None:
+    storage = World(tmp_path, 1).storage
+    running, finishing = JournalFiles(storage, "request"), JournalFiles(storage, "request")
+    running.save(Journal(b"key", {"chat_1"}))
+    journal = finishing.read()
+    running.save(Journal(b"key", {"chat_1", "chat_2"}))
+    finishing.save(journal)
+    finishing.delete()
+    assert JournalFiles(storage, "request").read().units == {"chat_1", "chat_2"}
 
 
 def test_old_events_of_a_forgotten_unit_are_dropped_and_new_events_accepted(tmp_path: Path) -> None:
