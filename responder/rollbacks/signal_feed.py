@@ -20,7 +20,7 @@ from runtime.kafka.producer import OutgoingRecord, deliver
 from runtime.kafka.topic_reader import TopicReader, TopicTail
 from runtime.settings import Settings
 from signals.signal import Signal
-from sinks.committing.lineage import read_lake_id
+from sinks.committing.lineage import read_lake_id, read_topic_history
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -32,22 +32,29 @@ _ACK_TIMEOUT_S: Final = 10
 class SignalFilter:
     """Drops the signals of other lakes, such as staging's, which may share the topic and the flag keys.
 
-    The lakes' IDs decide. If an earlier version has published the signal, or our lake has not answered since the start,
-    the signal's topics decide. A signal without these counts as ours, so that no rollback is lost. The topics also
-    decide for another lake's copy of a stop, since our lake may have replaced that lake.
+    A signal is ours only if its lake and its topics both are, since a copy of our lake has our ID. Our topics are those
+    of our settings and of our lake, which differ during a move. Topics that the lake has left are ours only for signals
+    from before the move: a copy has left production's topics.
+
+    What a signal or our lake does not tell counts as ours, so that no rollback is lost. For the copy of a stop, only
+    the topics decide, since our lake may have replaced its lake.
     """
 
     def __init__(self, settings: Settings, storage: Storage) -> None:
         self._settings = settings
-        self._read_lake_id = partial(CallDeadline().call, partial(read_lake_id, storage))
+        self._storage = storage
+        self._deadline = CallDeadline()
         self._logged: set[str] = set()
+        self._history: dict[str, Instant | None] | None = None
         self.lake_id: str | None = None
 
     def keep_own(self, signals: list[Signal]) -> list[Signal]:
         """Return the signals of our lake, and log each other origin once."""
-        if self.lake_id is None or any(map(self._other_origin, signals)):  # a new lake may have replaced ours
-            with suppress(EvidenceError):
-                self.lake_id = self._read_lake_id()
+        with suppress(EvidenceError):
+            if self.lake_id is None or any(map(self._other_origin, signals)):  # a new lake may have replaced ours
+                self.lake_id = self._deadline.call(partial(read_lake_id, self._storage))
+            if any(_topics_of(signal).difference(self._settings.topics) for signal in signals):
+                self._history = self._deadline.call(partial(read_topic_history, self._storage))
 
         for origin in {*map(self._other_origin, signals)} - {"", *self._logged}:
             self._logged.add(origin)
@@ -61,13 +68,15 @@ class SignalFilter:
 
     def _other_origin(self, signal: Signal) -> str:
         """Describe where a signal comes from; return an empty string if it is ours."""
-        if signal.lake_id and signal.lake_id == self.lake_id:
-            return ""
-        if signal.lake_id and self.lake_id and not _is_copy_of_stop(signal):
+        if signal.lake_id and self.lake_id not in {None, signal.lake_id} and not _is_copy_of_stop(signal):
             return f"another lake ({signal.lake_id})"
 
-        topics = {signal.exposures_topic, *(offsets.topic for offsets in signal.evidence.offsets)} - {None}
-        return "another lake's topics" if topics and topics.isdisjoint(self._settings.topics) else ""
+        history = (self._history or {}) | dict.fromkeys(self._settings.topics)
+        own = {topic for topic, left_at in history.items() if left_at is None or signal.time <= left_at}
+        topics = _topics_of(signal)
+        # Just after a move, a signal may also cite events of the former topics. Only the lake knows those.
+        has_unknown_topic = self._history is not None and not topics <= history.keys()
+        return "another lake's topics" if topics and (topics.isdisjoint(own) or has_unknown_topic) else ""
 
 
 class SignalFeed:
@@ -142,6 +151,10 @@ class SignalFeed:
                     "summary": "A release was stopped",
                 }
                 self._publish(stop_payload(stop, rollback.variation, time).model_copy(update=fields))
+
+
+def _topics_of(signal: Signal) -> set[str]:
+    return {*filter(None, [signal.exposures_topic]), *(offsets.topic for offsets in signal.evidence.offsets)}
 
 
 def _is_copy_of_stop(signal: Signal) -> bool:

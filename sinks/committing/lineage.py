@@ -153,6 +153,24 @@ def newest_manifests(storage: Storage) -> list[Manifest]:
     return [manifest for manifest in manifests if not manifest.is_placeholder]
 
 
+def read_topic_history(storage: Storage) -> dict[str, Instant | None]:
+    """Return each topic that the lake has read, and when it changed to other topics; None if it reads it today."""
+    spans = {(span.generation, span.topic) for manifest in newest_manifests(storage) for span in manifest.logs()}
+    newest = max((generation for generation, _ in spans), default=1)
+    history: dict[str, Instant | None] = {}
+    for generation, topic in sorted(spans):
+        history[topic] = None if generation == newest else _read_start_time(storage, generation + 1)
+    return history
+
+
+def _read_start_time(storage: Storage, generation: int) -> Instant:
+    name = generation_file(generation)
+    try:
+        return int(json.loads(storage.read(name))["started_at"])
+    except (FileNotFoundError, ValueError, TypeError, KeyError) as error:
+        raise DamagedFile(f"{name} is damaged; restore it from a backup") from error
+
+
 def _are_one_generation(manifests: Sequence[Manifest]) -> bool:
     """Return whether the manifests belong to the same generation, and cover all of its partitions."""
     in_use = [manifest for manifest in manifests if manifest.topics]

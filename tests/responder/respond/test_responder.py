@@ -335,7 +335,8 @@ def test_the_signals_of_another_lake_are_ignored_and_logged_once(scene, caplog):
     [
         (True, {}, ["changed"]),  # of an earlier version
         (True, {"evidence": OF_OTHER_TOPICS}, []),
-        (True, {"lake_id": "lake", "evidence": OF_OTHER_TOPICS}, ["changed"]),  # from before a change of topics
+        (True, {"lake_id": "lake", "evidence": OF_OTHER_TOPICS}, []),  # of a copy of the lake
+        (True, {"lake_id": "lake", "exposures_topic": "staging", "evidence": WITHOUT_EVENTS}, []),
         (False, {"lake_id": "lake"}, ["changed"]),
         (False, {"lake_id": "lake", "evidence": WITHOUT_EVENTS}, ["changed"]),
         (False, {"lake_id": "staging", "evidence": OF_OTHER_TOPICS}, []),
@@ -343,7 +344,7 @@ def test_the_signals_of_another_lake_are_ignored_and_logged_once(scene, caplog):
         (False, {"exposures_topic": "staging", "evidence": WITHOUT_EVENTS}, []),
     ],
 )
-def test_the_topics_of_a_signal_decide_unless_both_lakes_are_known(scene, has_lake, fields, statuses):
+def test_a_signal_of_other_topics_is_ignored(scene, has_lake, fields, statuses):
     scene.start(storage=None if has_lake else MemoryStorage())
     scene.signal(**fields)
     assert scene.after(0.5, "candidate") == statuses
@@ -366,11 +367,11 @@ def test_a_responder_remembers_its_lake_during_an_outage_and_follows_a_new_lake(
     [
         ("staging", "staging", []),
         ("lake", "exposures", ["route"]),
-        ("lake", "before a change of topics", ["route"]),
+        ("lake", "of a copy of the lake", []),
         ("before a restore into a new lake", "exposures", ["route"]),
     ],
 )
-def test_a_stop_is_missed_only_if_it_is_of_our_lake_or_our_topics(scene, lake_id, topic, flags):
+def test_a_stop_is_missed_only_if_it_is_of_our_topics(scene, lake_id, topic, flags):
     scene.signal(lake_id=lake_id, exposures_topic=topic, evidence=WITHOUT_EVENTS, rule=STOP_RULE, ended=scene.now)
     scene.after(0.1)
     assert [*scene.process.signals.stopped_at] == flags

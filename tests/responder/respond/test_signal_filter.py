@@ -1,0 +1,45 @@
+"""A signal is a responder's own only if its lake and its topics both are, also around a move to other topics."""
+
+import pytest
+
+from contracts.durations import HOUR
+from responder.rollbacks.signal_feed import SignalFilter
+from runtime.settings import Settings
+from signals.signal import OffsetRange
+from tests.support.kafka.memory_cluster import World
+from tests.support.pipeline.lab import NOON, exposure
+from tests.support.signals.example import SIGNAL
+
+BEFORE, AFTER = NOON - HOUR, NOON + HOUR
+
+
+def is_own(world, responder_prefix, topic, cited, time):
+    names = {f"{kind}_topic": responder_prefix + kind for kind in ("exposures", "outcomes", "guardrails")}
+    signal = SIGNAL.with_evidence(offsets=(OffsetRange(topic=cited, partition=0, first=1, last=1),))
+    signal = signal.model_copy(update={"lake_id": "lake", "exposures_topic": topic, "time": time})
+    return bool(SignalFilter(Settings(**names), world.storage).keep_own([signal]))
+
+
+@pytest.fixture
+def world(tmp_path):
+    world = World(tmp_path, 1)
+    world.publish(exposure("chat_1", 0))
+    world.work()
+    return world
+
+
+def test_the_topics_of_the_settings_and_of_the_lake_are_ours(world):
+    assert is_own(world, "", "exposures", "guardrails", AFTER)
+    assert is_own(world, "new.", "exposures", "guardrails", AFTER)  # the responder has moved first
+    assert not is_own(world, "", "staging.exposures", "staging.guardrails", AFTER)
+    assert not is_own(world, "", "exposures", "staging.guardrails", AFTER)
+
+
+def test_former_topics_are_ours_only_until_the_move(world):
+    world.replace_cluster(1, mirror=True, prefix="new.")
+    world.adoption().apply()
+
+    assert is_own(world, "", "new.exposures", "new.guardrails", AFTER)  # the responder moves last
+    assert is_own(world, "new.", "new.exposures", "guardrails", AFTER)
+    assert is_own(world, "new.", "exposures", "guardrails", BEFORE)
+    assert not is_own(world, "new.", "exposures", "guardrails", AFTER)  # production, as its copy sees it
