@@ -9,7 +9,6 @@ points.
 """
 
 import math
-import sys
 from collections.abc import Mapping
 from typing import Annotated, Any, Final, Literal, Self
 
@@ -32,7 +31,7 @@ from pydantic_core import PydanticCustomError
 from contracts.durations import Instant
 from contracts.times import MIN_TIME, format_time, parse_time
 from contracts.wire.columns import Kind
-from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
+from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH, MAX_NUMBER, MAX_UNIT_ID_LENGTH
 from contracts.wire.markers import CALLS_FIELD
 
 HEARTBEAT_EVENT: Final = "ai_heartbeat"
@@ -49,7 +48,6 @@ Name = Annotated[str, StringConstraints(min_length=1, max_length=MAX_NAME_LENGTH
 UnitId = Annotated[str, StringConstraints(min_length=1, max_length=MAX_UNIT_ID_LENGTH)]
 
 
-_MAX_FLOAT: Final = sys.float_info.max
 _TIME_PATTERN: Final = (
     r"^(?:1999-12-31|[2-9][0-9]{3}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01]))[Tt ]"
     r"(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.[0-9]+)?(?:[Zz]|[+-](?:[01][0-9]|2[0-3]):[0-5][0-9])$"
@@ -95,7 +93,7 @@ EventTime = Annotated[
 Number = Annotated[
     bool | float,
     PlainValidator(_validate_number),
-    WithJsonSchema({"type": ["boolean", "number"], "minimum": -_MAX_FLOAT, "maximum": _MAX_FLOAT}),
+    WithJsonSchema({"type": ["boolean", "number"], "minimum": -MAX_NUMBER, "maximum": MAX_NUMBER}),
 ]
 """A boolean, or a number that fits a double; whole numbers are read as doubles."""
 
