@@ -23,7 +23,7 @@ from contracts.durations import Instant
 from contracts.events import MODELS, Event, ListedCalls, Outcome
 from contracts.times import UNSET_TIMES, epoch_time, format_time
 from contracts.wire.columns import Kind
-from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH
+from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH, MAX_NUMBER
 from contracts.wire.markers import CALLS_FIELD
 from contracts.wire.numeric_ids import guess_event_id
 from contracts.wire.spellings import canonical_field
@@ -74,10 +74,11 @@ FIELDS_KEPT_AS_VALUES: Final = frozenset({"eventId", "traceId", REQUEST_ID, "tim
 """An outcome with `"trace_id": 7` has the trace ID "7". It also has the value `trace_id`, which a metric may read."""
 
 
-def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
+def read_event(kind: Kind, text: bytes, *, is_lenient: bool = False) -> tuple[Event, tuple[OddField, ...]]:
     """Parse an event from JSON.
 
-    Also return the fields that were ignored or defaulted. Raises ValidationError for an invalid event.
+    Also return the fields that were ignored or defaulted. Raises ValidationError for an invalid event. `is_lenient`
+    ignores an unreadable `cancelled`, as versions up to 0.16.0 did.
     """
     try:
         raw = from_json(text)
@@ -86,6 +87,9 @@ def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
     if not isinstance(raw, dict):
         return MODELS[kind].model_validate_json(text), ()  # which raises the error that says why
     fields, odd = standardize(kind, raw)
+    if is_lenient and kind == "exposure" and not isinstance(fields.get("cancelled"), bool | None):
+        del fields["cancelled"]
+        odd = (*odd, OddField("cancelled", "not a boolean"))
     event = MODELS[kind].model_validate(fields)
     if isinstance(event, Outcome):
         for name in filter(is_request_id, raw):
@@ -132,6 +136,12 @@ def standardize(kind: Kind, raw: Mapping[str, Json]) -> tuple[dict[str, Json], t
 def is_number(value: Json) -> bool:
     """Return whether a value is a number or a boolean, which an outcome stores among its values."""
     return isinstance(value, _NUMBER_TYPES)
+
+
+def is_beyond_limit(value: Json) -> bool:
+    """Return whether a value is a number beyond `MAX_NUMBER`, or the text of such a number."""
+    number = as_number(value)
+    return isinstance(number, float) and MAX_NUMBER < abs(number) <= _MAX_FLOAT
 
 
 def _read_other_spelling(kind: Kind, field: str, value: Json, sent: Mapping[str, Json], odd: list[OddField]) -> Json:
@@ -312,15 +322,6 @@ def _read_segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
     return names if names or isinstance(value, list) else None
 
 
-def _read_cancelled(value: Json, odd: list[OddField]) -> bool | None:
-    """Read the field `cancelled`. A non-boolean value is ignored instead of refused, for backward compatibility."""
-    answer = _as_boolean(value)
-    if answer is None or isinstance(answer, bool):
-        return answer
-    odd.append(OddField("cancelled", "not a boolean"))
-    return None
-
-
 def _read_listed_calls(value: Json, odd: list[OddField]) -> Json:
     """Ignore the whole list if any part is unreadable. The outcome's totals then stand, so no cost is lost."""
     try:
@@ -353,7 +354,6 @@ LENIENT_READERS: Final[Mapping[str, FieldReader]] = {
     "attributes": partial(_read_text_map, "attributes"),
     "settings": partial(_read_text_map, "settings"),
     "segments": _read_segments,
-    "cancelled": _read_cancelled,
     "reason": _text_reader(_MAX_REASON_LENGTH, "reason"),
     "errorType": _text_reader(MAX_NAME_LENGTH, "errorType"),
     CALLS_FIELD: _read_listed_calls,
@@ -365,6 +365,7 @@ _SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
     "eventId": _strict_reader(_as_event_id),
     "fallbackUsed": _strict_reader(_as_boolean),
     "failed": _strict_reader(_as_boolean),
+    "cancelled": _strict_reader(_as_boolean),
     "confirmed": _strict_reader(_as_boolean),
     "value": _strict_reader(as_number),
     "severity": _strict_reader(_as_severity),

@@ -5,6 +5,7 @@ from typing import Final
 MAX_NAME_LENGTH: Final = 256
 MAX_UNIT_ID_LENGTH: Final = 1024
 MAX_LISTED_CALLS: Final = 1000  # about 150 KB of an outcome
+MAX_NUMBER: Final = 1e50  # above IDs of 160 bits, and far below the numbers whose squares overflow
 MAX_RECORD_DEPTH: Final = 200  # set by pydantic's JSON parser
 
 MAX_FLAG_FILE_BYTES: Final = 256 * 1024  # a hundred times a usual flag file, and still parsed within seconds

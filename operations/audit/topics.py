@@ -23,6 +23,7 @@ from operations.audit.report import TOPIC_CHECKS, AuditReport
 from operations.audit.scope import AuditScope
 from operations.audit.scratch import ScratchTables
 from pipeline.validate.decoder import BatchDecoder
+from pipeline.validate.event_batch import rows_beyond_limit
 from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.manifest import Manifest, PartitionLog, TopicState
 
@@ -141,7 +142,7 @@ class RereadRecords(NamedTuple):
     refused: dict[int, str]
     """The reason to refuse a record, by offset."""
     other_forms: set[int]
-    """Offsets of events that earlier versions refused: without a flag, without a route, or in a non-standard form."""
+    """Offsets of events that only some versions refuse: without a flag or a route, or with an unusual form or value."""
     unit_events: pa.Table
     """The events without a flag."""
 
@@ -177,10 +178,12 @@ class RecordReader:
         events = pa.Table.from_batches([batch.events for batch in batches], EVENT).cast(plain_schema(EVENT))
         unit_events = pa.Table.from_batches([batch.unit_events for batch in batches], EVENT).cast(plain_schema(EVENT))
 
-        # Find the events that earlier versions refused; see `RereadRecords.other_forms`.
+        # Find the events that only some versions refuse; see `RereadRecords.other_forms`.
         other_forms = set(unit_events["offset"].to_pylist())
         for batch in batches:
             other_forms.update(batch.odd_fields)
+            for rows in (batch.events, batch.unit_events):
+                other_forms.update(rows["offset"].take(rows_beyond_limit(rows)).to_pylist())
         if self._kind == "exposure":
             for dimension in ROUTE_DIMENSIONS:
                 other_forms.update(events["offset"].filter(events[dimension].is_null()).to_pylist())
@@ -203,7 +206,7 @@ class RecordReader:
         versions = tuple(version for first, last, version in self._contract_spans if first <= offset <= last)
         if versions not in self._decoders:
             book = _merge_contracts(self._contracts[version] for version in versions)
-            self._decoders[versions] = BatchDecoder(book, _ANY_SIZE, MAX_TIME)
+            self._decoders[versions] = BatchDecoder(book, _ANY_SIZE, MAX_TIME, is_lenient=True)
         return self._decoders[versions]
 
 

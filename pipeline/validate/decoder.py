@@ -48,7 +48,13 @@ from pipeline.validate.envelopes import (
     open_envelope,
     repair_text,
 )
-from pipeline.validate.event_batch import NameCombinations, ValidRecords, build_event_batch, checksums_of
+from pipeline.validate.event_batch import (
+    NameCombinations,
+    ValidRecords,
+    build_event_batch,
+    checksums_of,
+    rows_beyond_limit,
+)
 from pipeline.validate.fast_reader import FastReader, Struct
 from pipeline.validate.identity import identify, without_plain_checksums
 from pipeline.validate.insights import InsightReader
@@ -113,10 +119,15 @@ class BatchDecoder:
     faster.
     """
 
-    def __init__(self, book: ContractBook, max_value_bytes: int, max_future_us: Duration) -> None:
-        """Store the contracts, the longest value that is parsed, and how far ahead of the clock an event may be."""
+    def __init__(
+        self, book: ContractBook, max_value_bytes: int, max_future_us: Duration, *, is_lenient: bool = False
+    ) -> None:
+        """Store the contracts, the longest value that is parsed, and how far ahead of the clock an event may be.
+
+        For `is_lenient`, see `RecordValidator`.
+        """
         self.book = book
-        self._validator = RecordValidator(book, max_value_bytes, max_future_us)
+        self._validator = RecordValidator(book, max_value_bytes, max_future_us, is_lenient)
         self._validate = CachingValidator(self._validator).validate
         fields = {metric.field for contract in book for metric in contract.fact_metrics if metric.field is not None}
         self._readers: Mapping[Kind, FastReader] = {kind: FastReader(kind, fields) for kind in MODELS}
@@ -176,16 +187,20 @@ class BatchDecoder:
                 self._keep_quoted_fields(kind, records[row], structs[row], names.quoted_fields[combinations[row]])
 
         rows = ValidRecords(records, headers, values, checksums, structs, combinations, event_times, record_times)
-        refusals: tuple[RecordRefusal, ...] = ()
-        if is_invalid.any():
-            refusals = tuple(
-                refused.get(row) or self._explain_refusal(kind, records[row], now_us)
-                for row in np.flatnonzero(is_invalid).tolist()
-            )
-            rows = rows.where(~is_invalid)
+        valid = rows.where(~is_invalid) if is_invalid.any() else rows
+        events = build_event_batch(kind, topic, valid, names, self._readers[kind])
+        if len(large := rows_beyond_limit(events)):  # the fast readers accept any number, so the validator decides
+            for row in np.flatnonzero(~is_invalid)[large].tolist():
+                is_invalid[row] = isinstance(self._validate(kind, records[row], now_us), RecordRefusal)
+            valid = rows.where(~is_invalid)
+            events = build_event_batch(kind, topic, valid, names, self._readers[kind])
+        rows = valid
+        refusals = tuple(
+            refused.get(row) or self._explain_refusal(kind, records[row], now_us)
+            for row in np.flatnonzero(is_invalid).tolist()
+        )
 
         is_undated = (stated_times == _NO_TIME)[~is_invalid]
-        events = build_event_batch(kind, topic, rows, names, self._readers[kind])
         events = identify(events, partition, rows.headers, is_undated)
         odd_by_offset = {records[row].offset: fields for row, fields in odd.items()}
         for refusal in refusals:

@@ -20,6 +20,7 @@ from zlib_ng.zlib_ng import crc32
 from contracts.flags import Contract, ContractBook
 from contracts.records import Headers, Record
 from contracts.wire.columns import EVENT, TIMESTAMP, Kind
+from contracts.wire.limits import MAX_NUMBER
 from pipeline.validate.envelopes import InvalidRecord
 from pipeline.validate.fast_reader import FastReader, Struct
 from pipeline.validate.validator import resolve_assignment
@@ -206,6 +207,13 @@ def build_event_batch(
             columns["confirmed"] = pa.array([struct.confirmed for struct in structs], pa.bool_())
     arrays = [columns[field.name] if field.name in columns else pa.nulls(count, field.type) for field in EVENT]
     return pa.RecordBatch.from_arrays(arrays, schema=EVENT)
+
+
+def rows_beyond_limit(events: pa.RecordBatch) -> npt.NDArray[np.intp]:
+    """Return the rows that have a value beyond `MAX_NUMBER`."""
+    values = events["values"]
+    is_beyond = np.abs(values.items.to_numpy(zero_copy_only=False)) > MAX_NUMBER
+    return np.unique(np.searchsorted(values.offsets.to_numpy(), np.flatnonzero(is_beyond), side="right") - 1)
 
 
 def checksums_of(values: Sequence[bytes | None]) -> npt.NDArray[np.int32]:

@@ -19,7 +19,7 @@ from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.times import MAX_TIME, MIN_TIME, parse_time
 from contracts.wire.columns import Kind
-from contracts.wire.forms import FIELD_READERS, Json, as_text, is_number, is_other_kind, standardize
+from contracts.wire.forms import FIELD_READERS, Json, as_text, is_beyond_limit, is_number, is_other_kind, standardize
 from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from contracts.wire.markers import CALLS_FIELD
 from contracts.wire.spellings import canonical_field
@@ -38,7 +38,7 @@ _VARYING: Final = frozenset({"unitId", "eventId", "timestamp", "value"})
 _DESCRIPTIVE: Final = frozenset(
     {"attributes", "settings", "segments", "reason", "traceId", "userRequestId", "errorType", CALLS_FIELD}
 )
-"""Fields that never make a record invalid. Neither do custom fields."""
+"""Fields that never make a record invalid. Neither do custom fields, but for a number beyond the limit."""
 
 
 class ShapedRecord(NamedTuple):
@@ -100,6 +100,7 @@ def read_shape(kind: Kind, record: Record, book: ContractBook) -> ShapedRecord |
         _is_usual_id(event_id) or repr(event_id),
         _is_usual_number(number) or repr(number),
         (stated_time is None, time is None),
+        () if kind == "exposure" else tuple(name for name, sent in fields.items() if is_beyond_limit(sent)),
     )
 
     if not isinstance(unit, str):

@@ -17,15 +17,24 @@ from pydantic_core import from_json
 
 from contracts.dead_letters import TIMESTAMP_HEADER, RecordNames, RecordRefusal, problem, problems_of, refuse
 from contracts.durations import Duration, Instant
-from contracts.events import Event
+from contracts.events import Event, Guardrail, Outcome
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook, variations_serving
 from contracts.records import Headers, Record, TruncatedValue
 from contracts.times import MAX_TIME, MIN_TIME, epoch_time, parse_time, record_time
 from contracts.wire.columns import KINDS, Kind
-from contracts.wire.forms import OddField, as_number, read_event, standard_only_fields, standardize
-from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
+from contracts.wire.forms import (
+    OddField,
+    as_number,
+    is_beyond_limit,
+    is_number,
+    read_event,
+    standard_only_fields,
+    standardize,
+)
+from contracts.wire.limits import MAX_NAME_LENGTH, MAX_NUMBER, MAX_UNIT_ID_LENGTH
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.numeric_ids import is_guessed_id
+from contracts.wire.spellings import canonical_field, is_same_field
 from contracts.wire.surrogates import replace_half_pairs
 from pipeline.validate.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, invalid_field, open_envelope
 
@@ -54,6 +63,8 @@ class RecordValidator:
     book: ContractBook
     max_value_bytes: int
     max_future_us: Duration
+    is_lenient: bool = False
+    """Whether to accept what versions up to 0.16.0 have stored: any finite number, and an unreadable `cancelled`."""
 
     def validate(self, kind: Kind, record: Record, now_us: Instant) -> ValidRecord | RecordRefusal:
         """Return the event in a record of a topic of this kind, or the first reason to refuse the record."""
@@ -79,7 +90,9 @@ class RecordValidator:
             size = value.whole[0] if isinstance(value, TruncatedValue) else len(value)
             raise invalid_field("too_large", (), f"Input should have at most {max_bytes} bytes, it has {size}")
         envelope = open_envelope(kind, value, record.headers, self.book) or EnvelopeContent(value)
-        event, odd = read_event(kind, envelope.text)
+        event, odd = read_event(kind, envelope.text, is_lenient=self.is_lenient)
+        if not self.is_lenient:
+            self._check_numbers(event, envelope)
         as_sent = event
         time = event.timestamp or implied_time(envelope, record)
         if time < MIN_TIME:
@@ -93,6 +106,21 @@ class RecordValidator:
         if assigned is not None and assigned[1] != event.variation:
             event = event.model_copy(update={"variation": assigned[1]})
         return self.check_clock(record, time, now_us) or ValidRecord(event, as_sent, envelope, odd)
+
+    def _check_numbers(self, event: Event, envelope: EnvelopeContent) -> None:
+        """Raise InvalidRecord for a value beyond `MAX_NUMBER`, unless it is an ID.
+
+        A text such as "12e345" may be a hexadecimal ID. So a text counts as a number only if a metric reads its field.
+        """
+        too_large = ["value"] if isinstance(event, Guardrail) and is_beyond_limit(event.value) else []
+        for name, number in event.metrics.items() if isinstance(event, Outcome) else ():
+            if abs(number) > MAX_NUMBER and canonical_field("outcome", name) is None:
+                fields = (metric.field for contract in self.book for metric in contract.outcome_metrics)
+                if is_number(from_json(envelope.text)[name]) or any(is_same_field(name, field) for field in fields):
+                    too_large.append(name)
+        if too_large:
+            message = f"Input should be between {-MAX_NUMBER:g} and {MAX_NUMBER:g}"
+            raise invalid_field("schema_violation", (too_large[0],), message, "number_too_large")
 
     def check_clock(self, record: Record, event_time: Instant, now_us: Instant) -> RecordRefusal | None:
         """Return the refusal of a record whose event is too far in the future; None for other records."""

@@ -157,7 +157,7 @@ def test_ids_come_from_a_list_or_a_column(tmp_path):
 
 
 def test_every_file_limit_is_documented():
-    stated = re.findall(r"\| ([\d,]+) \|$", docs("files"), re.MULTILINE)
+    stated = re.findall(r"\| ([\d,e+]+) \|$", docs("files"), re.MULTILINE)
     assert stated == [f"{value:,}" for name, value in vars(limits).items() if name.isupper()]
 
 
