@@ -2,6 +2,7 @@
 
 A correction is suggested only if the worker's own validator accepts the corrected record, and if the variation's route
 is the one that the record says it ran. A replay cannot be undone, so no correction makes a record look healthier.
+For example, nothing is suggested for a guardrail's `value`: either direction may be the harmful one.
 
 Letters with the same first fault may need different corrections. For example, all timestamps lack a zone, but only some
 records also have a wrong variation. So a command that corrects or hides such letters selects them with `--like`.
@@ -18,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from contracts.dead_letters import DeadLetter, RecordRefusal, read_problems, wrong_field
 from contracts.durations import HOUR, MINUTE, Instant
 from contracts.events import MODELS, Event, Exposure
-from contracts.flags import Contract, ContractBook
+from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook
 from contracts.records import Record
 from contracts.text.lookalikes import closest_name
 from contracts.times import MAX_TIME, to_microseconds
@@ -41,17 +42,20 @@ _PUBLISH_DELAY: Final = 2 * MINUTE
 
 _ASSIGNMENT_FIELDS: Final = ("variation=", "flagKey=", "experimentKey=")
 
-_HARM_FIELDS: Final = frozenset({"failed", "fallbackUsed", "confirmed"})
+_HARM_FIELDS: Final = frozenset({"failed", "cancelled", "fallbackUsed", "confirmed"})
 """The booleans that report harm. An unreadable value, such as "timeout", is taken for true, and never left out."""
 
-_NO_HARM: Final = frozenset({"f", "n", "nil", "none", "null", "ok", "success", "undefined"})
+_NO_HARM: Final = frozenset({"f", "n", "nil", "none", "null", "undefined"})
 """The exceptions: other systems' words for false."""
+
+_NO_FAILURE: Final = _NO_HARM | {"ok", "success"}
+"""In `failed`, these mean false too. In `confirmed` or `fallbackUsed`, they may well mean true."""
 
 _MILD_SEVERITIES: Final = {
     **dict.fromkeys(("debug", "information", "informational", "none", "notice"), "info"),
     **dict.fromkeys(("low", "minor", "medium", "moderate", "warn"), "warning"),
 }
-"""Other systems' names for severities below `severe`. Any other name is taken for `severe`."""
+"""Other systems' names for severities below `severe`. Any other name, or none, is taken for `severe`."""
 
 _REPLAY_FIRST: Final = {
     "unknown_flag": "If {flag} is a flag of its own, add its flag file, then",
@@ -249,7 +253,7 @@ class DeadLetterAdviser:
                 _ReplayOption("--set", f"{field_name}={choice}", _describe_assumption(field_name, value, choice), value)
                 for choice in choices
             )
-        elif _is_optional(sent.kind, field_name) and read_problems(refusal.details)[0]["type"] != "missing":
+        elif _may_be_left_out(sent.kind, field_name) and read_problems(refusal.details)[0]["type"] != "missing":
             yield _ReplayOption("--set", f"{field_name}=", f"{field_name} can be left out")
 
     def _likely_values(self, field_name: str, value: str, sent: _SentRecord) -> list[str]:
@@ -269,11 +273,10 @@ class DeadLetterAdviser:
         elif field_name == "event":
             choices = _events_like(sent.fields, sent.kind, [contract] if contract else [*self.book])
         elif field_name == "severity":
-            choices = [_MILD_SEVERITIES.get(value.lower(), "severe")] if value else ["warning", "severe", "info"]
+            choices = [_MILD_SEVERITIES.get(value.lower(), "severe")]
         elif field_name in _HARM_FIELDS:
-            choices = ["false" if value.lower() in _NO_HARM else "true"]
-        elif field_name == "value" and "value" not in sent.fields:  # Go and Protobuf leave out false and 0
-            choices = ["0"]
+            harmless = _NO_FAILURE if field_name == "failed" else _NO_HARM
+            choices = ["false" if value.lower() in harmless else "true"]
         return [choice for choice in choices if choice]
 
 
@@ -351,21 +354,22 @@ def _variations_like(value: str, contract: Contract, sent: _SentRecord) -> list[
 
 
 def _events_like(fields: Mapping[str, Any], kind: Kind, contracts: list[Contract]) -> list[str]:
-    """Return likely names for an event without one: the outcomes whose metrics read any of its fields.
+    """Return the likely name for an event without one: that of the only outcome whose metrics read any of its fields.
 
-    An exposure or a guardrail may have any name, so it gets the name of its kind.
+    If there are several, a guess could turn a refund into a purchase. An exposure or a guardrail may have any name, so
+    it gets the name of its kind.
     """
     if kind != "outcome":
         return [kind]
     metrics = [metric for contract in contracts for metric in contract.outcome_metrics]
-    return sorted({metric.event for metric in metrics if any(is_same_field(name, metric.field) for name in fields)})
+    events = {metric.event for metric in metrics if any(is_same_field(name, metric.field) for name in fields)}
+    return [*events] if len(events) == 1 else []
 
 
-def _is_optional(kind: Kind, name: str) -> bool:
-    """Return whether an event without this field still counts for the same flag and variation."""
+def _may_be_left_out(kind: Kind, name: str) -> bool:
+    """Return whether an event without this field still counts for the same variation, and still shows a wrong route."""
     required = {str(info.alias) for info in MODELS[kind].model_fields.values() if info.is_required()}
-    required.discard("fallbackUsed")  # workers supply a default for it
-    return name not in required | {"flagKey", "variation"}
+    return name not in required | {"flagKey", "variation", *ROUTE_DIMENSIONS.values()}
 
 
 def _describe_assumption(name: str, value: str, choice: str) -> str:

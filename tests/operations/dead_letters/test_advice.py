@@ -2,11 +2,15 @@
 
 import json
 import re
+import shlex
+from itertools import pairwise, product
 
 import pytest
 
 from contracts.flags import read_contracts
+from contracts.wire.forms import FIELD_READERS, read_event
 from operations.dead_letters.advice import DeadLetterAdviser
+from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.exposures import find_exposure_gap
 from runtime.settings import Settings
 from tests.support.dead_letters.letters import letter
@@ -79,13 +83,6 @@ def test_a_fix_never_contradicts_the_route_that_ran(variation, fields, suggested
     assert re.findall(r"--set variation=(\w+)", commands) == suggested
 
 
-def test_a_guardrail_event_whose_false_was_left_out_can_be_replayed():
-    value = outcome("u", 12, guardrail="unsafe", severity="info")
-    why = refusal(decode("guardrail", arrived(0, value), book=BOOK, now=NOON))
-    shown = letter(value, topic="guardrails", reason=why.reason, details=why.details, flag="route")
-    assert ADVISER.advise(shown)[0].command.endswith("--set value=0")
-
-
 @pytest.mark.parametrize(("published_at", "shifts"), [(NOON + HOUR, ["0s", "-1h"]), (NOON, ["-1h"])])
 def test_a_slow_worker_is_suspected_if_the_kafka_timestamp_agrees_with_the_event(published_at, shifts):
     shown = letter(outcome("u1", 13), reason="future_timestamp", timestamp_us=published_at, failed_at_us=NOON)
@@ -111,11 +108,62 @@ CHECK = {"guardrail": "unsafe", "value": True, "severity": "severe"}
         ("guardrail", CHECK | {"severity": 5}, "--set severity=severe"),
         ("guardrail", CHECK | {"severity": "WARN"}, "--set severity=warning"),
         ("guardrail", CHECK | {"value": None}, ""),
+        ("exposure", {"cancelled": "timeout"}, "--set cancelled=true"),
     ],
 )
 def test_no_suggestion_makes_a_record_look_healthier(kind, fields, suggested):
     build = exposure if kind == "exposure" else outcome
     assert suggestions(kind, build("u", 12, **fields)) == [suggested]
+
+
+MISSING = object()
+DAMAGES = [MISSING, None, "", "timeout", "ok", "success", "x" * 2000, 7, -1.5, 1e200, [], ["a"], {"a": 1}]
+HARMFUL = {
+    "exposure": {"failed": True, "cancelled": True, "fallbackUsed": True, "modelRoute": "not its own"},
+    "guardrail": CHECK | {"confirmed": True},
+    "outcome": {"resolved": False, "cost": 90},
+}
+
+
+def repaired(kind, value):
+    """Yield the event that each suggested replay would publish; nothing if the record is accepted."""
+    batch = decode(kind, arrived(0, value), book=BOOK, now=NOON)
+    for why in batch.refused:
+        shown = letter(value, topic=f"{kind}s", reason=why.reason, details=why.details, flag="route", timestamp_us=NOON)
+        for words in (shlex.split(advice.command) for advice in ADVISER.advise(shown)):
+            sets, renames = ([b for a, b in pairwise(words) if a == option] for option in ("--set", "--rename"))
+            if sets or renames:
+                corrected = RecordCorrection.parse(sets, None, BOOK, renames, None).apply(shown, kind)
+                yield read_event(kind, corrected.value)[0].model_dump(by_alias=True)
+
+
+@pytest.mark.parametrize("kind", HARMFUL)
+def test_no_suggestion_for_a_missing_or_damaged_field_loses_any_harm(kind):
+    harm = HARMFUL[kind]
+    sent = json.loads((exposure if kind == "exposure" else outcome)("u", 12, **harm))
+    checked = 0
+    for name, damage in product(sorted({*sent, *FIELD_READERS[kind]}), DAMAGES):
+        if name == "failed" and damage in ("ok", "success"):  # they say that it has not failed
+            continue
+        damaged = {field: value for field, value in (sent | {name: damage}).items() if value is not MISSING}
+        for event in repaired(kind, json.dumps(damaged).encode()):
+            assert {field: event.get(field) for field in harm} == harm, (name, damage)
+            checked += 1
+    assert checked > 10
+
+
+def test_an_outcome_without_a_name_gets_none_if_it_may_be_a_refund_or_a_purchase():
+    metric = "    {0}: {{event: {0}, field: amount, kind: mean, aggregate: sum, window: 1h, goal: {1}}}\n"
+    value = json.dumps({"flagKey": "route", "variation": "control", "unitId": "u", "amount": 5}).encode()
+    why = refusal(decode("outcome", arrived(0, value), book=BOOK, now=NOON))
+    shown = letter(value, reason=why.reason, details=why.details, flag="route")
+
+    def first_command(*metrics):
+        book = read_contracts({"route.yaml": FLAG + "".join(metric.format(*words) for words in metrics)})
+        return DeadLetterAdviser(Settings(), book, TOPICS).advise(shown)[0].command
+
+    assert first_command(("purchase", "increase")).endswith("--set event=purchase")
+    assert "dismiss" in first_command(("purchase", "increase"), ("refund", "decrease"))
 
 
 @pytest.mark.parametrize(
