@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -34,3 +35,38 @@ def test_a_pattern_does_not_skip_a_file_without_permission(tmp_path, monkeypatch
     monkeypatch.setattr(os, "stat", deny)
     with pytest.raises(UnreadableTable, match="cannot be read: Permission denied"):
         find_files(f"{tmp_path}/*.csv")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "locked", "is_searched"),
+    [
+        ("**/*.csv", "b", True),
+        ("**/*.csv", "b/day", True),
+        ("**", "b", True),
+        ("*/day/*.csv", "b/day", True),
+        ("*/day/rows.csv", "b", True),
+        ("a/**/*.csv", "b", False),
+        ("*/day/*.csv", "b/other", False),
+        ("**/*.csv", "_temporary", False),
+    ],
+)
+def test_a_pattern_does_not_skip_a_folder_without_permission(tmp_path, monkeypatch, pattern, locked, is_searched):
+    for folder in ("a/day", "b/day", "b/other", "_temporary"):
+        (tmp_path / folder).mkdir(parents=True)
+        (tmp_path / folder / "rows.csv").write_text("unit\n1\n")
+
+    def deny(function, denied):  # the superuser has every permission
+        def call(path, **options):
+            if re.fullmatch(f"{re.escape(str(tmp_path / locked))}{denied}", str(path)):
+                raise PermissionError(errno.EACCES, "Permission denied", path)
+            return function(path, **options)
+
+        return call
+
+    monkeypatch.setattr(os, "scandir", deny(os.scandir, "(/.*)?"))
+    monkeypatch.setattr(os, "stat", deny(os.stat, "/.+"))
+    if is_searched:
+        with pytest.raises(UnreadableTable, match=f"{locked} cannot be read: Permission denied"):
+            find_files(f"{tmp_path}/{pattern}")
+    else:
+        assert find_files(f"{tmp_path}/{pattern}")

@@ -93,12 +93,29 @@ def _match(pattern: str, bucket: BucketFiles | None) -> list[str]:
             return [name for name in bucket.glob(pattern) if bucket.info(name)["size"]]
         names = [pattern]
         if not exists(pattern):
+            _check_folders(pattern)
             names = sorted(glob.glob(pattern, recursive=True))  # noqa: PTH207 - the pattern is text
         return [name for name in names if is_file(name) and Path(name).stat().st_size]
     except FileNotFoundError:
         return []
     except OSError as error:
-        raise UnreadableTable(f"{pattern} cannot be read: {error.strerror}") from None
+        raise UnreadableTable(f"{Path(error.filename or pattern)} cannot be read: {error.strerror}") from None
+
+
+def _check_folders(pattern: str) -> None:
+    """Raise OSError if a folder that a pattern searches cannot be read. `glob` silently finds nothing in it.
+
+    For `export/*/2026/*.csv`, it lists `export`, enters each of its folders, and lists their folders `2026`.
+    """
+    steps = pattern.split("/")
+    for depth, step in enumerate(steps):
+        above = "".join(f"{parent}/" for parent in steps[: depth + (step == "**")]) or "./"
+        for folder in glob.glob(above, recursive=True):  # noqa: PTH207 - the pattern is text
+            if _is_temporary(folder.rstrip("/"), pattern):
+                continue
+            if glob.has_magic(step):
+                os.scandir(folder).close()
+            os.stat(f"{folder}.")  # noqa: PTH116 - the dot, which pathlib drops, needs the permission to enter
 
 
 def _contains(folder: str, pattern: str, bucket: BucketFiles | None) -> bool:
