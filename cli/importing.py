@@ -23,6 +23,7 @@ from operations.importing.choices import (
     parse_condition,
 )
 from operations.importing.job import ImportDialogue, ImportJob, ImportRequest, ImportResult
+from operations.importing.matching_rows import RowMeaning
 from operations.memory import gc_disabled
 from runtime.settings import load
 from unit_metrics.files.cells import DateOrder
@@ -45,6 +46,12 @@ def import_files(  # noqa: PLR0913 - the options of the command
     replace: Annotated[
         bool, typer.Option("--replace", help="With --local: replace the flag's earlier imports.")
     ] = False,
+    matching_rows: Annotated[
+        RowMeaning | None,
+        typer.Option(
+            help="What rows with the unit and time of earlier rows are: corrections of their values, or further rows."
+        ),
+    ] = None,
     single_look: Annotated[
         bool,
         typer.Option(
@@ -119,7 +126,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
         _print_note, _ask if is_terminal else ImportDialogue().ask, lambda: progress_bar("events")
     )
     with gc_disabled():
-        result = ImportJob(load(), ImportRequest(files, local, flag, choices, replace), dialogue).run()
+        result = ImportJob(load(), ImportRequest(files, local, flag, choices, replace, matching_rows), dialogue).run()
 
     skipped = sorted([*result.bad_rows, *result.bad_cells])
     for row in skipped[:_MAX_SHOWN_ROWS]:

@@ -22,7 +22,8 @@ from unit_metrics.views import connect
 
 _COLUMNS: Final = """
     SELECT kind, nullif(flag_key, '') AS flag_key, event, unit_id, epoch_us(event_time) AS time,
-        coalesce(event_id, (checksum & 4294967295) || '@' || epoch_us(event_time)) AS identity
+        coalesce(event_id, (checksum & 4294967295) || '@' || epoch_us(event_time)) AS identity,
+        variation, model_route, failed
 """
 STORED_EVENTS: Final = f"""{_COLUMNS}
     FROM (FROM events UNION ALL BY NAME FROM unjoined

@@ -41,6 +41,8 @@ class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
     began_lake: bool = False
     """Whether the lake was empty before this import. If so, all events of the lake come from recorded imports."""
     findings: ImportFindings
+    has_corrections: bool = False
+    """Whether its rows with the unit and time of earlier rows correct those. Otherwise they are further rows."""
 
 
 def read_imports(storage: Storage) -> list[ImportRecord]:

@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from contracts.dead_letters import DeadLetter
 from contracts.durations import Instant
-from contracts.errors import NotPermitted, SettingsError, WrongLake
+from contracts.errors import NotPermitted, WrongLake
 from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.wire.columns import KINDS, Kind
@@ -53,20 +53,11 @@ class KafkaDestination:
         self._settings = settings
         self._topics_exist = describe_topics(settings).keys() >= {*settings.topics}
 
-    def reject_changed_rows(self, spool: EventSpool, book: ContractBook) -> None:
-        """Raise SettingsError if a row was published with other values: both versions would count."""
-        if self._topics_exist and (row := spool.first_changed_row(self._published(book, *spool.span()))):
-            file, line = row
-            raise SettingsError(
-                f"{file}:{line}: this row was published with other values, and would count again. Nothing was "
-                "imported; leave out the published rows, or name a new flag with --flag. If it is a further row, "
-                "import it in one file with the published rows"
-            )
-
-    def _published(self, book: ContractBook, since: Instant, until: Instant) -> Iterator[pa.RecordBatchReader]:
+    def published(self, book: ContractBook, since: Instant, until: Instant) -> Iterator[pa.RecordBatchReader]:
         """Yield the lake's events between two times, and those that no worker has stored, if this user may read."""
-        with suppress(NotPermitted):
-            yield from published_events(self._settings, book, f"time BETWEEN {since} AND {until}", _MAX_UNREAD)
+        if self._topics_exist:
+            with suppress(NotPermitted):
+                yield from published_events(self._settings, book, f"time BETWEEN {since} AND {until}", _MAX_UNREAD)
 
     def write(self, batches: EventBatches, book: ContractBook, reject: BadRowHandler) -> None:
         """Publish the events. First create missing topics, or wait until workers have loaded a new flag file.
@@ -110,6 +101,13 @@ class LocalLake:
         if not all(manifest.is_local for manifest in manifests):
             fix = "leave out --local, or set EVIDENCE_LAKE to a new folder"
             raise WrongLake(f"the lake {settings.lake} is written from Kafka; {fix}")
+
+    def published(self, _book: ContractBook, since: Instant, until: Instant) -> Iterator[pa.RecordBatchReader]:
+        """Yield the lake's events between two times."""
+        if not self.is_empty:
+            with closing(connect(self._settings.lake)) as lake, translated_errors(self._settings.lake):
+                query = f"FROM ({STORED_EVENTS}) WHERE time BETWEEN {since} AND {until}"
+                yield stream_batches(lake.sql(query), 100_000)
 
     def drop_known(self, spool: EventSpool) -> ImportOverlap:
         """Remove from the spool the events that the lake already has, and return how the two overlap."""

@@ -48,11 +48,12 @@ class ImportHistory:
         same_content = [record for record in self.of_flags(flags) if record in self.same_content]
         return same_content if any(choices_of(record) != choices for record in same_content) else []
 
-    def restated_by(self, record: ImportRecord, overlap: ImportOverlap) -> list[ImportRecord]:
+    def restated_by(self, record: ImportRecord, overlap: ImportOverlap, *, may_differ: bool) -> list[ImportRecord]:
         """Return the earlier imports that `record` replaces, because it is a corrected or longer export of them.
 
         Such an import has the same file names and flags, and its time span lies within that of `record`. Raises
-        SettingsError if rows have changed, but no earlier import is covered completely.
+        SettingsError if rows have changed, but no earlier import is covered completely, unless the user has said why
+        they `may_differ`.
         """
         same_name = [
             earlier
@@ -69,10 +70,11 @@ class ImportHistory:
         # A longer export without changed rows can simply be added if the lake cannot be rebuilt.
         if covered and (has_changed_rows or self.rebuild_obstacle(covered) is None):
             return covered
-        if has_changed_rows:
+        if has_changed_rows and not may_differ:
             raise SettingsError(
                 f"the lake has rows of {Path(next(iter(self.files))).name} with other values; add --replace to replace "
-                f"the earlier imports of {', '.join(record.flags)}, or name another test with --flag"
+                f"the earlier imports of {', '.join(record.flags)}, say what the rows are with --matching-rows, "
+                "or name another test with --flag"
             )
         return []
 

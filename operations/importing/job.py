@@ -15,6 +15,7 @@ from contracts.durations import Instant
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flag_files.generated import is_unedited
 from contracts.flags import Contract, ContractBook
+from contracts.text.formatting import count_of
 from contracts.text.one_line import shorten
 from contracts.wire.columns import Kind
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
@@ -24,10 +25,12 @@ from operations.importing.destinations import KafkaDestination, LocalLake
 from operations.importing.flag_choice import FlagChooser
 from operations.importing.history import ImportHistory, choices_of, distinct_files, file_digests
 from operations.importing.inputs import ImportInputs
+from operations.importing.matching_rows import MatchingRows, RowMeaning
 from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
 from operations.importing.spool import EventSpool, ImportOverlap, SkippedRow, SpooledEvent
 from operations.importing.starter import ask_about_new_events, generate_starter, has_guesses, save_starter
 from pipeline.flag_files.directory import load_contracts
+from runtime.clock import Clock
 from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import
@@ -37,6 +40,7 @@ from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.sheets import scratch_database
 
 _SCRATCH_MEMORY_LIMIT: Final = "300MB"
+_MAX_NAMED_ROWS: Final = 20
 
 Progress = Callable[[int, int], None]
 
@@ -51,13 +55,16 @@ class ImportRequest:
     choices: ImportChoices = field(default_factory=ImportChoices)
     replaces: bool = False
     """Whether this import replaces all earlier imports of its flag."""
+    matching_rows: RowMeaning | None = None
+    """What the rows are that have the unit and time of earlier rows, and other values."""
 
     def command(self) -> str:
         """Return the command line that makes this request."""
         local_option = ["--local"] if self.local else []
         flag_option = ["--flag", self.flag_key] if self.flag_key else []
         words = ["evidence", "import", *local_option, *self.paths, *flag_option]
-        return shlex.join([*words, *self.choices.arguments()])
+        meaning = ["--matching-rows", self.matching_rows] if self.matching_rows else []
+        return shlex.join([*words, *self.choices.arguments(), *meaning])
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,12 +147,13 @@ class ImportJob:
             if not outdated:
                 self._fill_spool(plan, spool)
                 record = self._import_record(spool.span())
+                matches = self._match_rows(plan, spool)
+                rows = matches.find() if matches else []  # before the spool loses the rows that the lake has
                 overlap = self._lake.drop_known(spool) if self._lake else ImportOverlap()
-                outdated = self._history.restated_by(record, overlap)
-            if isinstance(self._destination, KafkaDestination):
-                starters = {starter.contract.flag_key: starter.contract for starter in plan.starters}
-                self._destination.reject_changed_rows(spool, ContractBook({**self._book.flags, **starters}.values()))
+                outdated = self._history.restated_by(record, overlap, may_differ=bool(self._request.matching_rows))
             if not outdated:
+                if matches and rows:
+                    self._settle_matches(matches, rows)
                 self._result.known_events = overlap.known
                 self._write(plan, spool, record, connection)
                 return self._result
@@ -166,7 +174,7 @@ class ImportJob:
         if options := shlex.join(choices.arguments()):
             self._dialogue.note(f"Using the options of the previous import: {options}")
         choices = replace(choices, single_look=choices.single_look or requested.single_look)
-        self._request = replace(_request_of(record), paths=self._request.paths, choices=choices)
+        self._request = replace(self._request, flag_key=_request_of(record).flag_key, choices=choices)
 
     def _resolve_questions(self, inputs: ImportInputs, flag_choice: FlagChooser) -> ImportPlan:
         """Ask questions until the user stops answering. Raises an error if an open question blocks the import."""
@@ -258,6 +266,37 @@ class ImportJob:
         has_options = self._request.choices != ImportChoices()
         return self._is_rebuild or self._request.replaces or has_guesses(contract) or has_options
 
+    # Rows that may be corrections
+
+    def _match_rows(self, plan: ImportPlan, spool: EventSpool) -> MatchingRows | None:
+        """Compare the spool with the earlier events; None if the user has said that all rows count."""
+        if self._request.matching_rows == "further":
+            return None
+        starters = {starter.contract.flag_key: starter.contract for starter in plan.starters}
+        book = ContractBook({**self._book.flags, **starters}.values())
+        return MatchingRows(spool, self._destination.published(book, *spool.span()))
+
+    def _settle_matches(self, matches: MatchingRows, rows: Sequence[BadRow]) -> None:
+        """Make corrections of these rows if the user has said so. Otherwise name them, and raise SettingsError."""
+        if self._request.matching_rows is None:
+            lines = [*map(str, rows[:_MAX_NAMED_ROWS])]
+            if len(rows) > _MAX_NAMED_ROWS:
+                lines.append(f"… and {len(rows) - _MAX_NAMED_ROWS:,} more")
+            self._dialogue.note("\n".join(lines))
+            others = f", like {count_of(len(rows) - 1, 'more row')}" if len(rows) > 1 else ""
+            raise SettingsError(
+                f"{rows[0].file}:{rows[0].line}: this row was published with other values{others}. Nothing was "
+                "imported; add --matching-rows corrections to replace the earlier values, or --matching-rows further "
+                "to count both"
+            )
+        if row := matches.first_uncorrectable():
+            fix = "leave the row out, or import all data with a new --flag"
+            raise SettingsError(
+                f"{row.file}:{row.line} cannot correct an earlier row, as {row.reason}. Nothing was imported; {fix}"
+            )
+        matches.correct(version=Clock().now())
+        self._dialogue.note(f"Correcting the values of {count_of(len(rows), 'earlier row')}.")
+
     # Writing
 
     def _rebuild(self, outdated: Sequence[ImportRecord]) -> ImportResult:
@@ -303,6 +342,10 @@ class ImportJob:
             )
         if len(self._files) > 1 and (files := spool.files_that_restate()):
             raise UnreadableTable(f"{files[0]} and {files[1]} have the same rows with other values; import only one")
+        if len(self._files) > 1 and not self._request.matching_rows and (row := spool.first_row_in_two_files()):
+            self._dialogue.note(
+                f"{row} Both count; to correct rows, import the earlier file first, and then the later file alone."
+            )
 
         spool.add(self._placeholders())
 
@@ -323,6 +366,7 @@ class ImportJob:
             span=span,
             began_lake=self._lake is not None and self._lake.is_empty,
             findings=self._result.findings,
+            has_corrections=self._request.matching_rows == "corrections",
         )
 
     def _write(
@@ -397,4 +441,7 @@ class ImportJob:
 def _request_of(record: ImportRecord) -> ImportRequest:
     """Return the request that repeats an earlier import."""
     flag_key = record.flags[-1] if record.flags else None
-    return ImportRequest([*record.files], local=True, flag_key=flag_key, choices=choices_of(record))
+    meaning: RowMeaning = "corrections" if record.has_corrections else "further"
+    return ImportRequest(
+        [*record.files], local=True, flag_key=flag_key, choices=choices_of(record), matching_rows=meaning
+    )

@@ -12,7 +12,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import MINUTE, Duration, Instant
+from contracts.durations import Duration, Instant
 from contracts.times import MAX_TIME, MIN_TIME, format_time
 from contracts.wire.columns import KINDS, Kind
 from contracts.wire.markers import VERSION_MARKER
@@ -34,10 +34,7 @@ _SCHEMA: Final = pa.schema(
 )
 
 _BATCH_ROWS: Final = 20_000
-_KEY: Final = "md5_number(concat_ws('/', kind, flag_key, unit_id, identity))"
-_NAME: Final = "concat_ws('/', kind, flag_key, event)"
-# An identity that a correction changes: the hash of a row or file with a number, or the checksum of an event.
-_IS_DERIVED: Final = r"regexp_matches(identity, '^[0-9a-f]{16}[-/]\d|^\d+@\d+$')"
+EVENT_KEY: Final = "md5_number(concat_ws('/', kind, flag_key, unit_id, identity))"
 
 
 class SpooledEvent(NamedTuple):
@@ -102,26 +99,26 @@ class EventSpool:
     """The table `spool`, in which each row is a `SpooledEvent`."""
 
     def __init__(self, connection: duckdb.DuckDBPyConnection) -> None:
-        self._connection = connection
+        self.connection = connection
         connection.from_arrow(_SCHEMA.empty_table()).create("spool")
 
     def add(self, events: Iterable[SpooledEvent]) -> None:
         """Add events; the iterator must not be reading from the same connection."""
         for batch in batched(events, _BATCH_ROWS, strict=False):
-            self._connection.from_arrow(pa.table([*zip(*batch, strict=True)], schema=_SCHEMA)).insert_into("spool")
+            self.connection.from_arrow(pa.table([*zip(*batch, strict=True)], schema=_SCHEMA)).insert_into("spool")
 
     def add_query(self, query: str) -> None:
         """Add the result of a query that has the fields of `SpooledEvent` as columns, in the same order."""
-        self._connection.execute(f"INSERT INTO spool {query}")
+        self.connection.execute(f"INSERT INTO spool {query}")
 
     def count(self, condition: str = "event IS NOT NULL") -> int:
         """Count the rows that meet an SQL condition; by default all events, without placeholders for skipped rows."""
-        [(count,)] = self._connection.sql(f"SELECT count(*) FROM spool WHERE {condition}").fetchall()
+        [(count,)] = self.connection.sql(f"SELECT count(*) FROM spool WHERE {condition}").fetchall()
         return int(count)
 
     def span(self) -> tuple[Instant, Instant]:
         """Return the first and the last event time."""
-        [(first, last)] = self._connection.sql(
+        [(first, last)] = self.connection.sql(
             "SELECT min(time), max(time) FROM spool WHERE event IS NOT NULL"
         ).fetchall()
         return first or 0, last or 0
@@ -129,14 +126,14 @@ class EventSpool:
     def longest_span(self) -> Duration:
         """Return the longest time between two events of a unit."""
         query = "SELECT max(span) FROM (SELECT max(time) - min(time) AS span FROM spool GROUP BY unit_id)"
-        [(span,)] = self._connection.sql(query).fetchall()
+        [(span,)] = self.connection.sql(query).fetchall()
         return int(span or 0)
 
     def repeated_events(self) -> set[str]:
         """Return the names of the outcomes that some unit has several times."""
         query = """SELECT DISTINCT event FROM spool WHERE kind = 'outcome'
             GROUP BY event, flag_key, unit_id HAVING min(identity) <> max(identity)"""
-        return {event for (event,) in self._connection.sql(query).fetchall()}
+        return {event for (event,) in self.connection.sql(query).fetchall()}
 
     def files_that_restate(self) -> tuple[str, str] | None:
         """Return two files that look like conflicting exports of the same data, or None.
@@ -158,7 +155,16 @@ class EventSpool:
             sizes AS (SELECT file, count(*) AS events FROM spool GROUP BY file)
             SELECT first, last FROM pairs JOIN sizes ON file IN (first, last) WHERE 2 * shared > events
             ORDER BY ALL LIMIT 1"""
-        return next(iter(self._connection.sql(query).fetchall()), None)
+        return next(iter(self.connection.sql(query).fetchall()), None)
+
+    def first_row_in_two_files(self) -> BadRow | None:
+        """Return a row whose unit and time another file has too, with other values."""
+        query = """
+            SELECT max((file, line)), min(file) FROM spool WHERE event IS NOT NULL GROUP BY kind, event, unit_id, time
+            HAVING min(file) <> max(file) AND count(DISTINCT identity) = count(*) ORDER BY ALL LIMIT 1"""
+        for place, other_file in self.connection.sql(query).fetchall():
+            return BadRow(*place, f"{other_file} has a row with the same unit and time, and other values.")
+        return None
 
     def drop_known(self, lake_events: pa.RecordBatchReader) -> ImportOverlap:
         """Delete the events that a lake already has from the spool, and return how the two overlap.
@@ -166,19 +172,19 @@ class EventSpool:
         `lake_events` has the columns kind, flag_key, event, unit_id, time and identity. Only the lake's events within
         the spool's time span are compared.
         """
-        sql = self._connection.sql
+        sql = self.connection.sql
         first, last = self.span()
         # `known` gets the lake's events. `omitted` gets those that the spool lacks, although it has events of that
         # name.
-        self._connection.register("lake_events", lake_events)
+        self.connection.register("lake_events", lake_events)
         sql(f"""
-            CREATE TABLE known AS SELECT {_KEY} AS key, kind, flag_key, event, unit_id, time
+            CREATE TABLE known AS SELECT {EVENT_KEY} AS key, kind, flag_key, event, unit_id, time
             FROM lake_events WHERE time BETWEEN {first} AND {last}""")
         sql(f"""
-            CREATE TABLE omitted AS FROM known WHERE key NOT IN (SELECT {_KEY} FROM spool)
+            CREATE TABLE omitted AS FROM known WHERE key NOT IN (SELECT {EVENT_KEY} FROM spool)
             AND (kind, coalesce(flag_key, ''), event) IN (SELECT kind, coalesce(flag_key, ''), event FROM spool)""")
         count_before = self.count()
-        sql(f"DELETE FROM spool WHERE {_KEY} IN (SELECT key FROM known)")
+        sql(f"DELETE FROM spool WHERE {EVENT_KEY} IN (SELECT key FROM known)")
         new_count = self.count()
 
         # A corrected export either repeats some events exactly, or matches most of them by unit and time.
@@ -191,92 +197,10 @@ class EventSpool:
         is_restated = is_partly_repeated or is_mostly_matched
         return ImportOverlap(known_count, omitted, is_restated)
 
-    def first_changed_row(self, published: Iterable[pa.RecordBatchReader]) -> tuple[str, int] | None:
-        """Return the file and line of a row that would count again, because it was published with other values.
-
-        Such a row is new, and takes the place of a published event that the spool lacks: it has that event's unit and
-        time. Further rows may share a date or a minute too, so then most new rows must match, or all lacking events.
-        In the latter case, the unit or a unique time is enough if the spool repeats other events exactly. But a unit's
-        row before or after all repeated events only makes the export longer.
-
-        Further rows may even share a second, as where a log is cut into files. So unless most new rows match, a
-        spool with times of day must be another export of the published rows: see `_is_exported_again`.
-
-        An event with an ID or a version of its own says for itself what it replaces. `published` has the columns of
-        `drop_known`.
-        """
-        if not self.count(_IS_DERIVED):
-            return None
-        sql = self._connection.sql
-        first, last = self.span()
-        columns = f"{_NAME} AS name, unit_id, time, {_KEY} AS key, {_IS_DERIVED} AS is_derived"
-        sql(f"CREATE TABLE published AS SELECT {columns} FROM spool LIMIT 0")
-        sql(f"CREATE TABLE names AS SELECT DISTINCT {_NAME} FROM spool")
-        # An event without a flag and an ID is stored without its checksum, so it cannot be compared.
-        is_comparable = f"identity IS NOT NULL AND time BETWEEN {first} AND {last} AND {_NAME} IN (FROM names)"
-        for events in published:
-            self._connection.register("events", events)
-            sql(f"INSERT INTO published SELECT {columns} FROM events WHERE {is_comparable}")
-
-        sql(f"CREATE TABLE omitted AS SELECT DISTINCT * FROM published WHERE key NOT IN (SELECT {_KEY} FROM spool)")
-        sql(f"""
-            CREATE TABLE added AS FROM (SELECT file, line, {columns} FROM spool
-                WHERE NOT contains(decode(value), '"{VERSION_MARKER}"'))
-            WHERE is_derived AND key NOT IN (SELECT key FROM published)""")
-
-        def is_in(table: str, fields: str) -> str:
-            return f"(name, {fields}) IN (SELECT name, {fields} FROM {table})"
-
-        is_same = is_in("omitted", "unit_id, time")
-        is_moved = is_replaced = "false"
-        [(since, until)] = sql(
-            f"SELECT min(time), max(time) FROM spool WHERE {_KEY} IN (SELECT key FROM published)"
-        ).fetchall()
-        if since is not None:
-            is_between = f"time BETWEEN {since} AND {until}"
-            between = f"(FROM added WHERE {is_between})"
-            own = "(FROM omitted WHERE is_derived)"
-            alone = f"(FROM {own} QUALIFY count(*) OVER (PARTITION BY name, time) = 1)"
-            is_moved = f"{is_between} AND {is_in(own, 'unit_id')} OR {is_in(alone, 'time')}"
-            is_replaced = f"{is_in(between, 'unit_id')} OR {is_in(alone, 'time')} AND {is_in('added', 'time')}"
-        has_seconds = f"(time + 1) % {MINUTE} > 1"  # an outcome of a date has that day's last microsecond
-        has_only_dates = not self.count(f"(time + 1) % {15 * MINUTE} > 1")  # in any time zone
-        is_again = self._is_exported_again(f"{is_same} OR {is_moved}")
-        query = f"""
-            SELECT file, line FROM added
-            WHERE {is_same} AND ({has_seconds} AND {is_again} OR (SELECT avg(({is_same})::INT) > 0.5 FROM added))
-                OR ({is_same} OR {is_moved}) AND ({is_again} OR {has_only_dates}) AND (
-                    SELECT bool_and({is_in("added", "unit_id, time")} OR {is_replaced}) FROM omitted WHERE is_derived)
-            ORDER BY ALL LIMIT 1"""
-        return next(iter(sql(query).fetchall()), None)
-
-    def _is_exported_again(self, is_changed: str) -> bool:
-        """Return whether the spool and the published events share over a fifth of the rows of a span of time.
-
-        A row is shared if it is repeated exactly, or meets the SQL condition `is_changed`. The span is that of these
-        rows. Either side may have further rows in it, such as late rows or those of another region. A single pair of
-        unit and time is no evidence, but many units at one time are, as in the log of a batch job.
-        """
-        query = f"""
-            WITH shared AS (
-                SELECT unit_id, time FROM spool WHERE {_KEY} IN (SELECT key FROM published)
-                UNION ALL SELECT unit_id, time FROM added WHERE {is_changed}
-            )
-            SELECT pairs > 1 AND 5 * rows > least(
-                (SELECT count(*) FROM spool WHERE time BETWEEN since AND until),
-                (SELECT count(DISTINCT key) FROM published WHERE time BETWEEN since AND until))
-            FROM (
-                SELECT min(time) AS since, max(time) AS until, count(*) AS rows,
-                    count(DISTINCT (unit_id, time)) AS pairs
-                FROM shared
-            )"""
-        [(is_again,)] = self._connection.sql(query).fetchall()
-        return bool(is_again)
-
     def batches(self, *, undated_first: bool) -> Iterator[tuple[Kind, pa.RecordBatch]]:
         """Yield all events by time, since a running worker closes windows as event time advances."""
         order = "time NULLS FIRST" if undated_first else "time NULLS LAST"
-        events = self._connection.sql(f"SELECT file, line, kind, unit_id, value FROM spool ORDER BY {order}")
+        events = self.connection.sql(f"SELECT file, line, kind, unit_id, value FROM spool ORDER BY {order}")
         for batch in stream_batches(events, _BATCH_ROWS):
             for kind in KINDS:
                 yield kind, batch.filter(pc.equal(batch["kind"], kind))

@@ -60,8 +60,8 @@ class User:
             (self.folder / name).write_text("\n".join(lines))
         return str(self.folder / name)
 
-    def imports(self, name, *lines, local=True, flag=None, replaces=False, **options):
-        request = ImportRequest([self.save(name, *lines)], local, flag, choices(**options), replaces)
+    def imports(self, name, *lines, local=True, flag=None, replaces=False, matching=None, **options):
+        request = ImportRequest([self.save(name, *lines)], local, flag, choices(**options), replaces, matching)
         return ImportJob(self.settings, request, ImportDialogue(self.notes.append, self.ask)).run()
 
     def plan(self, rows, **options):

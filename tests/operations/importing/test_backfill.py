@@ -1,4 +1,4 @@
-"""A row that was published cannot be replaced, so a file that would count it again is rejected."""
+"""A file that may count a published row again is rejected, until its user says what its rows are."""
 
 import json
 from functools import partial
@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from contracts.errors import SettingsError
+from operations.importing.job import ImportDialogue, ImportJob, ImportRequest
 from tests.support.commands import environment, run
 from tests.support.importing_user import at, tickets
 
@@ -84,7 +85,8 @@ def test_each_region_may_publish_a_growing_file_of_dates(user):
 
 def test_the_second_file_of_a_day_may_have_further_calls_of_some_units(user):
     publish(user, daily(range(24), [1]))
-    assert publish(user, [row | {"cost": row["cost"] + 50} for row in daily(range(20, 40), [1])]).events == 40
+    rows = [row | {"cost": row["cost"] + 50} for row in daily(range(20, 40), [1])]
+    assert publish(user, rows, matching="further").events == 40
 
 
 @pytest.mark.nightly
@@ -119,7 +121,9 @@ def later(rows):
 )
 def test_a_second_file_may_share_the_unit_and_second_of_a_few_rows(user, second_file):
     publish(user, TIMED)
-    assert publish(user, second_file).events == 2 * len(second_file)
+    with pytest.raises(SettingsError, match="--matching-rows further"):
+        publish(user, second_file)
+    assert publish(user, second_file, matching="further").events == 2 * len(second_file)
 
 
 @pytest.mark.nightly
@@ -144,3 +148,65 @@ def test_a_corrected_batch_is_rejected_even_if_all_its_rows_have_one_time(user):
     with pytest.raises(SettingsError, match="was published with other values"):
         publish(user, [batch[0] | {"cost": 100}, *batch[1:], *later(FURTHER)])
     assert publish(user, [*batch, *later(FURTHER)]).events == 100
+
+
+@pytest.mark.nightly(except_for=["True"])
+@pytest.mark.parametrize("local", [False, True])
+def test_one_corrected_row_among_new_rows_is_named_and_replaces_the_earlier_row(user, local):
+    imports = partial(user.imports, local=local, flag="x")
+
+    def totals():
+        if not local:
+            work(user, "--close-windows")
+        return user.query("SELECT sum(cost), (SELECT count(*) FROM events_once WHERE kind = 'exposure') FROM units_x")
+
+    imports("monday.csv", *TIMED[:20])
+    tuesday = [TIMED[5] | {"cost": 100}, *TIMED[20:]]
+    with pytest.raises(SettingsError, match=r"tuesday\.csv:2: .*--matching-rows corrections"):
+        imports("tuesday.csv", *tuesday)
+    assert TIMED[5]["ticket"] in user.notes[-1]
+
+    for _ in range(2):
+        imports("tuesday.csv", *tuesday, matching="corrections")
+    others = sum(row["cost"] for row in TIMED) - TIMED[5]["cost"]
+    assert totals() == [(others + 100, 40)]
+
+    imports("wednesday.csv", TIMED[5] | {"cost": 7}, matching="corrections")
+    assert totals() == [(others + 7, 40)]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("rows", "why"),
+    [
+        ([TIMED[5] | {"variation": "control"}], "its variation, model or failure has changed"),
+        ([TIMED[5] | {"cost": 100}, TIMED[5] | {"cost": 200}], "several rows have its unit and time"),
+        ([TIMED[5] | {"cost": ""}, *later(FURTHER)], "it lacks an outcome"),
+        ([*TIMED[:5], TIMED[5] | {"time": at(26)}, *TIMED[6:]], "its unit or time has changed"),
+    ],
+)
+def test_a_row_that_cannot_be_corrected_publishes_nothing(user, rows, why):
+    publish(user, TIMED)
+    with pytest.raises(SettingsError, match=why):
+        publish(user, rows, matching="corrections")
+
+
+@pytest.mark.nightly
+def test_two_rows_of_one_second_in_one_file_need_no_answer(user):
+    twice = [*TIMED, TIMED[5] | {"cost": 100}]
+    assert publish(user, twice).events == 82
+    assert publish(user, [*twice, TIMED[5] | {"cost": 200}]).events == 84
+
+
+@pytest.mark.nightly
+def test_a_corrected_row_is_named_if_a_pattern_also_matches_the_earlier_file(user):
+    files = [user.save("monday.csv", *TIMED[:20]), user.save("tuesday.csv", TIMED[5] | {"cost": 100}, *TIMED[20:])]
+
+    def imports(paths, flag):
+        return ImportJob(user.settings, ImportRequest(paths, flag_key=flag), ImportDialogue(user.notes.append)).run()
+
+    imports(files[:1], "x")
+    with pytest.raises(SettingsError, match=r"tuesday\.csv:2"):
+        imports(files, "x")
+    imports(files, "first_import")
+    assert any("tuesday.csv:2" in note and "Both count" in note for note in user.notes)
