@@ -14,6 +14,7 @@ from responder.flag_services.api import ApiClient
 from responder.flag_services.rollback import FlagServiceUnavailable
 from responder.notifications import notifier
 from responder.notifications.notifier import Notification, Notifier
+from runtime.tls import tls_context
 from runtime.tokens import TokenSource, tokens_for
 from tests.support.kafka.certificates import make_certificates
 
@@ -55,13 +56,13 @@ def url(certificates):
 
 
 @contextmanager
-def serve(handler, certificates):
+def serve(handler, certificates, host="127.0.0.1"):
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(certificates.broker)
-    with HTTPServer(("127.0.0.1", 0), handler) as server:
+    with HTTPServer((host, 0), handler) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        yield f"127.0.0.1:{server.server_port}"
+        yield f"{host}:{server.server_port}"
         server.shutdown()
 
 
@@ -101,15 +102,41 @@ def test_a_token_endpoint_may_have_a_private_authority(url, certificates, monkey
     ],
     ids=["webhook", "email"],
 )
-def test_a_channel_may_have_a_private_authority(certificates, monkeypatch, handler, channel, is_trusted):
-    monkeypatch.setattr(notifier, "_PAUSES_S", [0])
+def test_a_channel_may_have_a_private_authority(certificates, monkeypatch, caplog, handler, channel, is_trusted):  # noqa: PLR0917
     if is_trusted:
-        monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(certificates.ca))
         monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
-
     with serve(handler, certificates) as address:
-        channels, finished = Notifier([channel.format(address)]), threading.Event()
-        channels.send(Notification("Rolled back", ["Most requests failed."], "", needs_action=True), finished.set)
-        assert finished.wait(60)
+        assert is_delivered(channel.format(address), monkeypatch) is is_trusted
+    assert ("its certificate is not trusted" in caplog.text) is not is_trusted
 
-    assert bool(channels.failed_at[1]) is not is_trusted
+
+@pytest.mark.slow
+def test_a_channel_with_the_certificate_of_another_name_is_rejected(certificates, monkeypatch, caplog):
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
+    with serve(Endpoint, certificates, "127.0.0.2") as address:
+        assert not is_delivered(f"jsons://{address}/secret", monkeypatch)
+    assert "its certificate is for another name" in caplog.text
+    assert "secret" not in caplog.text
+
+
+@pytest.mark.slow
+def test_the_status_of_a_refusal_is_logged(certificates, monkeypatch, caplog):
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
+    with serve(BaseHTTPRequestHandler, certificates) as address:
+        assert not is_delivered(f"jsons://{address}", monkeypatch)
+    assert "HTTP status 501" in caplog.text
+
+
+@pytest.mark.slow
+def test_notifications_add_no_authority_to_a_named_file(certificates):
+    Notifier(["json://127.0.0.1:1"])
+    assert len(tls_context(certificates.ca).get_ca_certs()) == 1
+
+
+def is_delivered(url, monkeypatch):
+    monkeypatch.setattr(notifier, "_PAUSES_S", [0])
+    monkeypatch.delenv("REQUESTS_CA_BUNDLE", raising=False)
+    channels, finished = Notifier([url]), threading.Event()
+    channels.send(Notification("Rolled back", ["Most requests failed."], "", needs_action=True), finished.set)
+    assert finished.wait(60)
+    return not channels.failed_at[1]

@@ -8,11 +8,12 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import cache
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 from urllib.parse import unquote
 
 from contracts.errors import SettingsError
 from contracts.text.one_line import safe_text, shorten
+from responder.notifications.failures import UNKNOWN_FAILURE, FailureRecorder, last_failure
 from responder.notifications.fitting import body_limit, fit_body
 from responder.notifications.pagers import pager_of
 from runtime.tls import allow_private_authorities
@@ -130,15 +131,17 @@ class Notifier:
         for attempt, pause in enumerate(_PAUSES_S, 1):
             if pause and _exits_within(pause):
                 return
+            last_failure.set(UNKNOWN_FAILURE)
             if channel.send(notification):
                 self.failed_at[channel.number] = 0
                 return
             self.failed_at[channel.number] = time.time()
             log.error(
-                "notification URL %d failed, attempt %d of %d; check the channel",
+                "notification URL %d failed, attempt %d of %d: %s",
                 channel.number,
                 attempt,
                 len(_PAUSES_S),
+                last_failure.get(),
             )
 
 
@@ -147,12 +150,11 @@ class _Channel:
 
     def __init__(self, url: str, number: int, deployment: str) -> None:
         try:
-            from apprise import Apprise  # noqa: PLC0415 - an extra
+            from apprise import Apprise, AppriseAsset  # noqa: PLC0415 - an extra
         except ModuleNotFoundError:
             raise SettingsError(f"support for notifications is not installed; {install_hint('notify')}") from None
 
-        _allow_private_authorities_in_apprise()
-        logging.getLogger("apprise").setLevel(logging.CRITICAL)  # its messages may quote a secret URL
+        _adapt_apprise()
         self.audience = GENERAL
         if prefix := _OWNER_PREFIX.match(url):
             self.audience = unquote(prefix[1]).strip()
@@ -168,7 +170,8 @@ class _Channel:
                     f"--notify number {number} has a comma before OWNER=URL; separate channels by spaces"
                 )
 
-        self._apprise = Apprise()
+        # Send in the calling thread: Apprise's thread pool refuses work once the program has begun to exit.
+        self._apprise = Apprise(asset=AppriseAsset(async_mode=False, service_timeout=0))
         if not self._apprise.add(url):
             raise SettingsError(f"notification URL {number} is invalid; write an Apprise URL such as slack://A/B/C")
         self.number = number
@@ -212,27 +215,38 @@ class _Channel:
 
 
 @cache
-def _allow_private_authorities_in_apprise() -> None:
-    """Adapt each default TLS context of this process, since Apprise accepts none of ours.
+def _adapt_apprise() -> None:
+    """Let Apprise trust what the system trusts, and replace its log messages, which may quote a secret URL.
 
-    Webhooks get theirs from urllib3. Email and other protocols get theirs from `ssl`.
+    Apprise accepts no TLS context of ours, so this adapts the default contexts of the process. Webhooks get theirs from
+    urllib3, and other protocols from `ssl`. Most load only certifi's list of public authorities. `truststore` is no
+    substitute: it keeps the strict checks, and would add the system's authorities to EVIDENCE_KAFKA_SSL_CA too.
     """
-    from urllib3 import connection  # noqa: PLC0415 - it comes with Apprise
-    from urllib3.util import create_urllib3_context  # noqa: PLC0415
+    import certifi  # noqa: PLC0415 - both come with Apprise
+    from urllib3 import connection, util  # noqa: PLC0415
 
-    connection.create_urllib3_context = _with_private_authorities(create_urllib3_context)  # type: ignore[attr-defined]
-    ssl.create_default_context = _with_private_authorities(ssl.create_default_context)
+    create_default_context = ssl.create_default_context
 
-
-def _with_private_authorities[**Arguments](
-    create: Callable[Arguments, ssl.SSLContext],
-) -> Callable[Arguments, ssl.SSLContext]:
-    def create_context(*arguments: Arguments.args, **options: Arguments.kwargs) -> ssl.SSLContext:
-        context = create(*arguments, **options)
+    def create_for_webhooks(*arguments: Any, **options: Any) -> ssl.SSLContext:  # noqa: ANN401 - passed on
+        context = util.create_urllib3_context(*arguments, **options)
         allow_private_authorities(context)
+        context.load_default_certs()
         return context
 
-    return create_context
+    def create_for_others(*arguments: Any, **options: Any) -> ssl.SSLContext:  # noqa: ANN401 - passed on
+        context = create_default_context(*arguments, **options)
+        allow_private_authorities(context)
+        if options.get("cafile") == certifi.where():
+            context.load_default_certs()
+        return context
+
+    connection.create_urllib3_context = create_for_webhooks  # type: ignore[attr-defined]
+    ssl.create_default_context = create_for_others
+
+    apprise_log = logging.getLogger("apprise")
+    apprise_log.setLevel(logging.WARNING)
+    apprise_log.propagate = False
+    apprise_log.addHandler(FailureRecorder())
 
 
 def _exits_within(seconds: float) -> bool:

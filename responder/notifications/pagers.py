@@ -10,6 +10,8 @@ import sys
 from functools import partial
 from typing import Any, Final
 
+from responder.notifications.failures import note_error, note_status
+
 _LOWEST_PRIORITY: Final = 5
 _BATCH_SIZE: Final = 50
 
@@ -54,16 +56,20 @@ class Opsgenie:
         import requests  # noqa: PLC0415 - it comes with Apprise
 
         try:
-            return requests.post(
+            response = requests.post(
                 f"{self._url}/{self._key_of(alert)}/close",
                 params={"identifierType": "alias"},
                 json={},
                 headers={"Authorization": f"GenieKey {self._plugin.apikey}"},
                 verify=self._plugin.verify_certificate,
                 timeout=self._plugin.request_timeout,
-            ).ok
-        except requests.RequestException:
+            )
+        except requests.RequestException as error:
+            note_error(error)
             return False
+        if not response.ok:
+            note_status(response.status_code)
+        return response.ok
 
 
 def pager_of(plugin: Any, deployment: str) -> PagerDuty | Opsgenie | None:

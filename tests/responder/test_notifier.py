@@ -21,7 +21,7 @@ from responder.notifications.notifier import Notification, Notifier
 refusing = socket.socket()
 refusing.bind(("127.0.0.1", 0))
 notifier = Notifier([f"json://127.0.0.1:{refusing.getsockname()[1]}"])
-notifier.send(Notification("Rolled back", [], "", needs_action=True))
+notifier.send(Notification("Rolled back", ["Done."], "", needs_action=True))
 """
 
 
@@ -29,7 +29,36 @@ notifier.send(Notification("Rolled back", [], "", needs_action=True))
 def test_an_exit_waits_for_the_first_attempt_but_not_for_retries():
     command = [sys.executable, "-c", SEND_AND_EXIT]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=True)
-    assert result.stderr == "notification URL 1 failed, attempt 1 of 5; check the channel\n"
+    [line] = result.stderr.splitlines()
+    assert line.startswith("notification URL 1 failed, attempt 1 of 5: its server has refused")
+
+
+SEND_DURING_EXIT = """
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from responder.notifications.notifier import Notification, Notifier
+
+class Chat(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        threading.main_thread().join()
+        print("received", flush=True)
+        self.send_response_only(200)
+        self.end_headers()
+
+server = HTTPServer(("127.0.0.1", 0), Chat)
+threading.Thread(target=server.serve_forever, daemon=True).start()
+notifier = Notifier([f"json://127.0.0.1:{server.server_port}?rto=60"])
+for title in ("Rolled back", "Verified"):
+    notifier.send(Notification(title, ["Done."], "", needs_action=True, subject="incident"))
+"""
+
+
+@pytest.mark.slow
+def test_a_notification_that_waits_behind_another_is_sent_during_an_exit():
+    command = [sys.executable, "-c", SEND_DURING_EXIT]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=True)
+    assert (result.stdout.split(), result.stderr) == (["received"] * 2, "")
 
 
 LINK = "https://evidence.example.com/signals/4f1c"
