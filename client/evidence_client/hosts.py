@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from evidence_client.imports import ImportWatch
+from evidence_client.termination import send_before_sigterm
 
 
 class SendsAtShutdown(Protocol):
@@ -28,6 +29,11 @@ def notify_of_shutdown(sender: SendsAtShutdown) -> None:
     """Call the sender when one of the servers that are imported by now shuts down."""
     _senders.add(sender)
     _servers.check()
+
+
+def notify_of_termination(timeout: float) -> None:
+    """In a child of `multiprocessing`, call all senders at SIGTERM. They get `timeout` seconds."""
+    send_before_sigterm(_notify_senders, timeout)
 
 
 def call_blocking[Result](function: Callable[[], Result]) -> Result:
