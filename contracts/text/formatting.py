@@ -7,6 +7,7 @@ from typing import Final
 from contracts.durations import DAY, HOUR, MINUTE
 
 _SMALL: Final = 1e-2
+_MAX_WRITTEN_OUT: Final = 1e21  # larger numbers get an exponent, so that they fit a table
 _THOUSAND: Final = 1_000
 _TIME_UNITS: Final = ((DAY, "day", "d"), (HOUR, "hour", "h"), (MINUTE, "minute", "min"), (1_000_000, "second", "s"))
 _MAX_COUNT_WITH_DECIMAL: Final = 10
@@ -97,6 +98,8 @@ def digits(value: float, max_digits: int = 12) -> str:
 
 
 def _format_number(value: float) -> str:
+    if abs(value) >= _MAX_WRITTEN_OUT:
+        return f"{value:.3g}".replace("-", "−")
     if abs(value) >= _THOUSAND - 0.5:
         return digits(round(value, 0))
     return digits(value, 3 if abs(value) >= _SMALL else 2)

@@ -4,9 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import Final
 
-from contracts.errors import EvidenceError
 from contracts.flag_files.fields import State
 from contracts.flags import Contract, Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate, tuned_to
@@ -24,8 +22,6 @@ from readout.observed import CandidateStats, MetricStats, ObservedRelease, Sampl
 from readout.result import EffectTrend, MetricRow, SegmentRow, TrendPoint, UnitDeficit, Verdict
 from readout.statistics import ConfidenceLevel, ErrorBudget
 from readout.thresholds import DAY_TOLERANCE, MAX_MISSING_SHARE, MAX_SOURCE_DELAY
-
-_MAX_MAGNITUDE: Final = 1e60
 
 
 @dataclass(frozen=True)
@@ -355,17 +351,4 @@ def state_of(contract: Contract, observed: ObservedRelease) -> State | None:
 
 def assess(contract: Contract, observed: ObservedRelease, control: str) -> list[CandidateAssessment]:
     """Return the assessment of each candidate."""
-    _check_magnitudes(observed)
     return [CandidateAssessment(contract, observed, ControlAndCandidate(control, name)) for name in observed.candidates]
-
-
-def _check_magnitudes(observed: ObservedRelease) -> None:
-    """Raise EvidenceError for values whose squares would overflow."""
-    for candidate_stats in observed.candidates.values():
-        for name, stats in candidate_stats.metrics.items():
-            summaries = [sample.summary for sample in stats.overall if sample.summary]
-            if any(max(abs(summary.value), summary.variance**0.5) > _MAX_MAGNITUDE for summary in summaries):
-                raise EvidenceError(
-                    f"the values of {name} are too large to compare; find the service that publishes them, and take "
-                    "the metric out of the flag file until that is fixed"
-                )

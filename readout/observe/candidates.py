@@ -11,6 +11,7 @@ from contracts.durations import DAY, Instant
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_datetime, to_microseconds
+from readout.observe.data_quality.absurd_values import is_absurd, without_figures
 from readout.observe.data_quality.identified_units import count_identified
 from readout.observe.data_quality.recount import needs_recount, read_doubted_ids
 from readout.observe.data_quality.sources import coverage_of
@@ -148,9 +149,13 @@ class CandidateReader:
 
         overall = sampler.pair()
         provisional = MetricSampler(cohort, provisional_values(self.population, metric), metric.quantile)
+        so_far = provisional.pair() if measured.pending_units else overall
+        if is_absurd(overall) or is_absurd(so_far):
+            return without_figures(overall, [measured.values, provisional.values], self._influence_finder(metric.unit))
+
         stats = MetricStats(
             overall=overall,
-            provisional=provisional.pair() if measured.pending_units else overall,
+            provisional=so_far,
             declared=sampler.without(self._undeclared_spans).pair() if self._undeclared_spans else None,
             contrast=contrast,
             coverage=coverage_of(self.population, cohort, metric, measured),
