@@ -25,7 +25,7 @@ from operations.importing.destinations import KafkaDestination, LocalLake
 from operations.importing.flag_choice import FlagChooser
 from operations.importing.history import ImportHistory, choices_of, distinct_files, file_digests
 from operations.importing.inputs import ImportInputs
-from operations.importing.matching_rows import MatchingRows, RowMeaning
+from operations.importing.matching_rows import MatchingRows, RowMeaning, first_match_between_files
 from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
 from operations.importing.spool import EventSpool, ImportOverlap, SkippedRow, SpooledEvent
 from operations.importing.starter import ask_about_new_events, generate_starter, has_guesses, save_starter
@@ -342,7 +342,7 @@ class ImportJob:
             )
         if len(self._files) > 1 and (files := spool.files_that_restate()):
             raise UnreadableTable(f"{files[0]} and {files[1]} have the same rows with other values; import only one")
-        if len(self._files) > 1 and not self._request.matching_rows and (row := spool.first_row_in_two_files()):
+        if len(self._files) > 1 and not self._request.matching_rows and (row := first_match_between_files(spool)):
             self._dialogue.note(
                 f"{row} Both count; to correct rows, import the earlier file first, and then the later file alone."
             )

@@ -26,6 +26,17 @@ _COLUMNS: Final = f"""kind, {_NAME} AS name, unit_id, time, {EVENT_KEY} AS key, 
 _CALL: Final = "row(variation, model_route, coalesce(failed, false))"
 
 
+def first_match_between_files(spool: EventSpool) -> BadRow | None:
+    """Return a row whose unit and time another file of the same import has too, with other values."""
+    query = f"""
+        SELECT max(file), arg_max(line, file), min(file) FROM spool WHERE {_IS_DERIVED}
+        GROUP BY kind, event, unit_id, time
+        HAVING min(file) <> max(file) AND count(DISTINCT identity) = count(*) ORDER BY ALL LIMIT 1"""
+    for file, line, other_file in spool.connection.sql(query).fetchall():
+        return BadRow(file, line, f"{other_file} has a row with the same unit and time, and other values.")
+    return None
+
+
 class MatchingRows:
     """Compares the spool with earlier events, in three tables.
 

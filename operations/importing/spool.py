@@ -157,15 +157,6 @@ class EventSpool:
             ORDER BY ALL LIMIT 1"""
         return next(iter(self.connection.sql(query).fetchall()), None)
 
-    def first_row_in_two_files(self) -> BadRow | None:
-        """Return a row whose unit and time another file has too, with other values."""
-        query = """
-            SELECT max((file, line)), min(file) FROM spool WHERE event IS NOT NULL GROUP BY kind, event, unit_id, time
-            HAVING min(file) <> max(file) AND count(DISTINCT identity) = count(*) ORDER BY ALL LIMIT 1"""
-        for place, other_file in self.connection.sql(query).fetchall():
-            return BadRow(*place, f"{other_file} has a row with the same unit and time, and other values.")
-        return None
-
     def drop_known(self, lake_events: pa.RecordBatchReader) -> ImportOverlap:
         """Delete the events that a lake already has from the spool, and return how the two overlap.
 

@@ -14,6 +14,7 @@ from cli.status import render_status, watch_status
 from contracts.errors import ContractError, TopicsUnfit
 from contracts.records import TopicOffsets
 from contracts.times import to_microseconds
+from operations.forget.journal import Journal, JournalFiles
 from operations.status import (
     PartitionStatus,
     PipelineBlocker,
@@ -163,6 +164,14 @@ def test_refused_records_are_named_by_flag_owner_and_reason(tmp_path: Path) -> N
         RefusedCount("other", None, "unknown_flag", 1),
         RefusedCount(None, None, "not_json", 1),
     ]
+
+
+def test_an_unfinished_deletion_is_a_risk(tmp_path: Path) -> None:
+    storage = LocalStorage(tmp_path)
+    open_lake(storage, lambda: "lake")
+    settings = Settings(bootstrap_servers="127.0.0.1:1", lake=tmp_path, flags=tmp_path)
+    JournalFiles(storage, "request").save(Journal(b"key", {"chat_1"}))
+    assert read_status(settings, NOON).risks[0].fix.endswith("evidence forget")
 
 
 def status(*partitions: PartitionStatus, **changes: Any) -> PipelineStatus:  # any of its fields

@@ -10,6 +10,8 @@ from contracts.flags import load_contract
 from pipeline.validate.validator import RecordValidator
 from readout.decide.readout import readout
 from readout.observe.lake import observe
+from readout.observe.release.gate_results import gate_directory
+from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import BEGIN, FLAG, joined
 from tests.support.web_server import overview
@@ -21,7 +23,7 @@ def lake_with_cost(tmp_path, monkeypatch, too_large, of_eight):
     """Return a lake of an earlier version. The cost of one flag is so large that its variance or mean overflows."""
     monkeypatch.setattr(RecordValidator, "_check_numbers", lambda *_: None)
     cost = "    cost: {event: done, field: cost, kind: mean, aggregate: last, window: 1h, goal: decrease}\n  primary"
-    text = FLAG.replace("  primary", cost)
+    text = FLAG.replace("  primary", cost) + "  offlineGate: {correct: {goal: increase, margin: 0.05}}\n"
     flags = [load_contract(text.replace("answers", key), f"{key}.yaml") for key in ("broken", "sound")]
     lab = Lab(contracts=tuple(flags), lateness=0)
     for number in range(80):
@@ -46,9 +48,7 @@ def test_a_stored_absurd_number_costs_only_the_verdict_of_its_metric(tmp_path, m
 
 def test_a_flag_that_cannot_be_read_does_not_hide_the_others(tmp_path, monkeypatch):
     lake = lake_with_cost(tmp_path, monkeypatch, 1, 0)
-    for file in (lake / "contracts").rglob("*.*"):
-        if "broken" in file.read_text():
-            file.write_text("flag: {")
+    LocalStorage(lake).replace(f"{gate_directory('broken')}/result.json", b"{")
     shown = overview(lake)
     assert re.findall('href="[.]/([a-z]+)"', shown) == ["broken", "sound"], "what needs somebody comes first"
     assert "Cannot be read" in shown
