@@ -22,13 +22,13 @@ from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from operations.forget import restoring
 from operations.forget.external_data import ExternalCopy, await_workers, copies_outside, source_topics
-from operations.forget.journal import unfinished_requests
 from operations.forget.request import ErasureRequest
 from runtime.clock import Clock
 from runtime.kafka.topic_checks import TopicDescription
 from runtime.kafka.topics import check_forgotten_topic, describe_topics
 from runtime.settings import Settings, load
 from sinks.committing.lineage import newest_manifests
+from sinks.forget_journals import unfinished_requests
 from sinks.maintenance.tombstones import TombstoneCutoff
 from sinks.storage import open_storage
 from unit_metrics.files.ids import read_ids

@@ -23,7 +23,6 @@ from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
 from contracts.text.formatting import count_of, duration
 from contracts.times import to_microseconds
-from operations.forget.journal import unfinished_requests
 from operations.incidents import IncidentReader
 from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_partitions
 from operations.recent_traffic import SAMPLE_SPAN, RecentTraffic
@@ -47,6 +46,7 @@ from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import MAX_CLOCK_ERROR, ConfirmedTime, read_confirmed_time
 from sinks.exports import MAX_DELAY, TablesExport, read_exports
+from sinks.forget_journals import unfinished_requests
 from sinks.guard_chain import ChainRecords, assess_health, unreported_workers
 from sinks.health_reader import HealthReader
 from sinks.maintenance.rewinding import is_future, needs_rewind, retention_cutoff

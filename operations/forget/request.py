@@ -24,12 +24,12 @@ import msgspec
 from contracts.durations import Instant
 from contracts.errors import DamagedFile, Fenced
 from contracts.text.formatting import count_of
-from operations.forget.journal import Journal, JournalFiles, unfinished_requests
 from operations.forget.subjects import Attribute, units_in_any_case, units_with_attributes
 from sinks.committing.commit import detect_fencing
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import Lineage, lineages, newest_manifests, read_lake_id
 from sinks.folders import Folder
+from sinks.forget_journals import Journal, JournalFiles, unfinished_requests
 from sinks.maintenance.forgetting import UnitMatches, UnitRemover
 from sinks.maintenance.mentions import MIN_SEARCHED_ID_LENGTH, IdMention, MentionEraser
 from sinks.maintenance.side_files import erase_in_histories, unreachable_files
@@ -123,15 +123,18 @@ class ErasureRequest:
         `await_workers` waits until the lake has all published records, or returns why it cannot.
         """
         process_directory()  # deletes the temporary files of commands that were killed
-        others = []
         has_own_work = bool(self._requested_ids or self.repeats)
-        if has_own_work and self.keep_facts:  # no other request could find the facts that this one has renamed
+        if has_own_work:
             self._files.save(self._journal)
+
+        # Requests that delete facts come first: they could not find the facts that another request has renamed.
+        others: list[ErasureResult] = []
+        if self.keep_facts:
             others += self._finish_others(await_workers, keep_facts=False)
         if has_own_work:
             self._erase(await_workers)
             self._files.delete()
-        if not (has_own_work and self.keep_facts):
+        if not self.keep_facts:
             others += self._finish_others(await_workers, keep_facts=False)
         others += self._finish_others(await_workers, keep_facts=True)
 

@@ -14,7 +14,6 @@ from cli.status import render_status, watch_status
 from contracts.errors import ContractError, TopicsUnfit
 from contracts.records import TopicOffsets
 from contracts.times import to_microseconds
-from operations.forget.journal import Journal, JournalFiles
 from operations.status import (
     PartitionStatus,
     PipelineBlocker,
@@ -39,6 +38,7 @@ from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import ConfirmedTime
 from sinks.exports import TablesExport
+from sinks.forget_journals import Journal, JournalFiles
 from sinks.guard_chain import ChainRecords, assess_health
 from sinks.pipeline_health import PipelineHealth
 from sinks.storage import LocalStorage

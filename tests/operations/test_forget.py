@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 
 from contracts.records import Record
 from contracts.wire.positions import PositionSet
-from operations.forget.journal import Journal, JournalFiles
 from operations.forget.records import ForgottenRecords
 from operations.forget.request import ErasureRequest, ErasureResult
 from operations.forget.restoring import Tombstones, lost_tombstones, read_tombstones, recover_ids
+from sinks.forget_journals import Journal, JournalFiles
 from sinks.replay_ledger import ReplayLedger
 from sinks.storage import open_storage
 from sinks.waivers import Waiver, waivers_in_force, write_waiver

@@ -9,7 +9,6 @@ from contextlib import suppress
 
 import msgspec
 
-from operations.forget.subjects import Attribute
 from sinks.folders import Folder
 from sinks.storage import Storage
 
@@ -21,7 +20,7 @@ class Journal(msgspec.Struct):
     units: set[str]
     ids: set[str] | None = None
     """Like the next two fields, it is missing in the journals of versions up to 0.16.0."""
-    attributes: set[Attribute] = set()
+    attributes: set[tuple[str, str]] = set()
     keep_facts: bool | None = None
 
 
