@@ -1,5 +1,6 @@
 """Formats values, shares and durations for people, in all commands, pages and notifications."""
 
+import math
 import re
 from decimal import Decimal
 from typing import Final
@@ -98,7 +99,7 @@ def digits(value: float, max_digits: int = 12) -> str:
 
 
 def _format_number(value: float) -> str:
-    if abs(value) >= _MAX_WRITTEN_OUT:
+    if _MAX_WRITTEN_OUT <= abs(value) < math.inf:
         return f"{value:.3g}".replace("-", "−")
     if abs(value) >= _THOUSAND - 0.5:
         return digits(round(value, 0))

@@ -48,6 +48,7 @@ def test_a_duration_is_formatted_in_flag_file_notation(text):
         (0.000025, "mean", "0.000025"),
         (999.7, "mean", "1,000"),
         (12345.6, "mean", "12,346"),
+        (-3.134e197, "mean", "−3.13e+197"),
         (float("inf"), "mean", "Infinity"),
     ],
 )
