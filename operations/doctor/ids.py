@@ -23,7 +23,7 @@ from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
 from operations.doctor.units import MAX_SHOWN_ID_LENGTH, shared_id
 from unit_metrics.kernel.duplicates import hash_positions
 from unit_metrics.kernel.event_ids import EventCopies
-from unit_metrics.kernel.request_ids import IdForms
+from unit_metrics.kernel.request_ids import IdForm, read_id_forms
 
 MIN_DOUBTED_SHARE: Final = 0.5
 """If IDs look unique, this share of the requests must be doubted. Fewer may be slow tools, or waits for approval."""
@@ -73,10 +73,10 @@ def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
     unit_counts = Counter(request_id for request_id, _ in uses)
     doubted = flag.doubted_requests
     request_ids = pa.array([_request_id(event) for event in doubted], pa.string())
-    unit_ids = pa.array([event.unit for event in doubted], pa.string())
-    forms = IdForms.of(request_ids, unit_ids, flag.contract.unit)
+    is_unit_id = np.array([_request_id(event) == event.unit for event in doubted], bool)
+    forms = read_id_forms(request_ids, is_unit_id, flag.contract.unit)
     is_reused = np.array([unit_counts[_request_id(event)] > 1 for event in doubted], bool)
-    repeated = [*compress(doubted, is_reused | forms.is_unit_id)]
+    repeated = [*compress(doubted, is_reused | IdForm.UNIT_ID.is_in(forms))]
 
     request_count = len(flag.requests)
     is_repeated = SampleShare(len(repeated), request_count).is_substantial
@@ -88,7 +88,7 @@ def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
     example = suspects[0]
     field = "userRequestId" if example.request_id else "traceId"
     named = _name(_request_id(example), example)
-    if is_repeated or _are_most(flag, compress(doubted, ~forms.is_random)):
+    if is_repeated or _are_most(flag, compress(doubted, ~IdForm.RANDOM.is_in(forms))):
         detail = FindingDetail(f"{share.of('request', 'go')} on after a pause, {named}", example.position)
         yield DoctorFinding("reused_request_id", f"several requests of a unit seem to have the same {field}.", [detail])
     else:
