@@ -15,7 +15,7 @@ from contracts.errors import LakeError, SettingsError, UnknownFlag
 from contracts.flags import Contract, load_contract
 from contracts.metrics.intervals import SummaryStats
 from contracts.metrics.margins import Margin
-from contracts.text.formatting import amount, count_of, in_unit
+from contracts.text.formatting import amount, count_of, duration, in_unit, share
 from pipeline.flag_files.directory import read_flag_files
 from runtime.settings import load
 from sinks.storage.paths import exists
@@ -72,13 +72,14 @@ def plan(
         metrics = [{**asdict(metric), "change": str(metric.change)} for metric in result.metrics]
         print_result(json.dumps({**asdict(result), "metrics": metrics}, ensure_ascii=False))
     else:
-        print_table(_render(result, contract))
+        print_table(_render(result, contract, figures))
 
 
 def _load_flag(flag: str) -> tuple[Contract, PlanningInputs]:
     """Return the flag's contract, from its file or else from the lake, and the test's statistics so far."""
     from readout.decide.plan import PlanningInputs, planning_inputs  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415 - loads DuckDB
+    from readout.observe.rehearsal import rehearse  # noqa: PLC0415
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     settings = load()
@@ -97,7 +98,11 @@ def _load_flag(flag: str) -> tuple[Contract, PlanningInputs]:
             ) from None
         return contract, PlanningInputs({}, {}, None)
     text = observed.plan.text if observed.plan else observed.contract
-    return contract or load_contract(text, f"{flag}.yaml"), planning_inputs(observed)
+    contract = contract or load_contract(text, f"{flag}.yaml")
+    figures = planning_inputs(observed)
+    if not figures.summaries and not any(figures.units.values()) and contract.control and contract.all_metrics:
+        figures = rehearse(settings.lake, contract, engine) or figures
+    return contract, figures
 
 
 def _parse_change(text: str) -> Margin:
@@ -136,7 +141,7 @@ def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, Sum
     raise SettingsError(f"--baseline {text[:64]}: {metric.name} is a {metric.kind}; it needs {need}")
 
 
-def _render(result: SampleSizePlan, contract: Contract) -> RenderableType:
+def _render(result: SampleSizePlan, contract: Contract, figures: PlanningInputs) -> RenderableType:
     from rich.console import Group  # noqa: PLC0415 - takes 40 ms
     from rich.text import Text  # noqa: PLC0415
 
@@ -160,6 +165,8 @@ def _render(result: SampleSizePlan, contract: Contract) -> RenderableType:
         )
     lines = _describe_bottleneck(result.bottleneck) if result.bottleneck else []
     lines += _describe_duration(result, contract)
+    lines += _describe_hopeless(result, contract)
+    lines += _describe_inputs(result, figures)
     if growing := [label(metric.name).lower() for metric in contract.all_metrics if metric.window.counts_later_visits]:
         lines.append(f"Later visits will lower the figures for {join_names(growing)}.")
     if unknown := [label(metric.name).lower() for metric in result.metrics if metric.control is None]:
@@ -182,6 +189,33 @@ def _render(result: SampleSizePlan, contract: Contract) -> RenderableType:
         (result.flag_key, "bold"), f"  {count_units(result.units, contract.assignment_unit)} so far{rate}\n"
     )
     return Group(head, table, Text("\n" + "\n".join(lines)))
+
+
+def _describe_inputs(result: SampleSizePlan, figures: PlanningInputs) -> list[str]:
+    from readout.format import join_names, plain  # noqa: PLC0415 - loads NumPy
+
+    lines = [
+        f"The test's split is taken to be {join_names(f'{share(part)} {name}' for name, part in result.shares.items())}."
+    ]
+    if figures.rehearsed_days is not None:
+        lines.append(f"The figures are from the last {duration(figures.rehearsed_days * DAY)} of control's traffic.")
+    if figures.with_history:
+        lines.append(
+            f"The units' history (CUPED) has lowered the figures for {join_names(map(plain, figures.with_history))}."
+        )
+    return lines
+
+
+def _describe_hopeless(result: SampleSizePlan, contract: Contract) -> list[str]:
+    """Name each guardrail that would need over a year."""
+    from readout.format import plain  # noqa: PLC0415 - loads NumPy
+    from readout.thresholds import MAX_FORECAST_DAYS  # noqa: PLC0415
+
+    return [
+        f"The guardrail {plain(metric.name)} is hopeless at this traffic: widen its margin, or only report it."
+        for metric in result.metrics
+        if contract.metric(metric.name).role == "guardrail" and (metric.days or 0) > MAX_FORECAST_DAYS
+    ]
 
 
 def _describe_duration(result: SampleSizePlan, contract: Contract) -> list[str]:

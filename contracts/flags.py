@@ -42,6 +42,7 @@ from contracts.metrics.aggregates import AGGREGATES, CALL_AGGREGATES, Aggregate,
 from contracts.metrics.conditions import Condition
 from contracts.metrics.margins import Margin
 from contracts.metrics.request_fields import COST_FIELD, StepRule, is_usage, step_rule_of
+from contracts.metrics.unit_options import Cap
 from contracts.metrics.windows import MetricWindow
 from contracts.releases.plan import ReleasePlan
 from contracts.text.formatting import count_of, plural
@@ -234,6 +235,10 @@ class Metric:
     """Whether the flag file says that the numbers in a proportion are counts."""
     bills: BillMeaning | None = dataclasses.field(default=None, repr=False, compare=False)
     """The flag's `bills`, if the metric reads the call outcome."""
+    history_us: Duration = dataclasses.field(default=0, repr=False, compare=False)
+    """How long before a release a unit's events count as its history, for CUPED; 0 for no history."""
+    cap: Cap | None = dataclasses.field(default=None, repr=False, compare=False)
+    """The highest value of a unit in readouts. Facts and rollback rules ignore it."""
 
     def read(self, values: Mapping[str, float]) -> float | None:
         """Return the metric's field among an event's values, or else its default; 1 if the metric has no field."""
@@ -258,6 +263,11 @@ class Metric:
     @property
     def window(self) -> MetricWindow:
         return MetricWindow(self.minimum_window_us or self.window_us, self.window_us)
+
+    @property
+    def is_sum_so_far(self) -> bool:
+        """Whether this is a sum or count that is compared before its window has ended."""
+        return self.window.counts_later_visits and self.aggregate in {"sum", "count"}
 
     @property
     def weighs_by_calls(self) -> bool:
@@ -299,6 +309,7 @@ class RatioMetric:
     per_call: ClassVar[bool] = False
     shares_unit_weight: ClassVar[bool] = False
     weighs_by_calls: ClassVar[bool] = False
+    is_sum_so_far: ClassVar[bool] = False
 
     @property
     def parts(self) -> tuple[Metric, ...]:
@@ -471,6 +482,11 @@ class Contract:
         if not windows:
             return MetricWindow.fixed(self.window_us)
         return MetricWindow(max(window.minimum for window in windows), max(window.maximum for window in windows))
+
+    @property
+    def history_us(self) -> Duration:
+        """The longest history that a metric reads."""
+        return max((metric.history_us for metric in self.plain_metrics), default=0)
 
     @property
     def decision_time(self) -> Instant | None:
@@ -738,6 +754,8 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
         states_missing="missing" in definition.model_fields_set,
         reads_counts=definition.values == "counts",
         bills=flag.bills if reads_calls else None,
+        history_us=0 if definition.kind == "quantile" else definition.cuped,
+        cap=definition.cap,
         default=None if definition.default is None else float(definition.default),
         margin=definition.margin,
         unit=definition.unit,

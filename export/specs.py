@@ -137,7 +137,7 @@ PROBLEMS: Final = TableSpec(
 
 UNITS: Final = TableSpec("units", _texts("flag_key experiment_key state") | UNIT_COLUMNS, version=2)
 
-UNIT_METRICS: Final = TableSpec("unit_metrics", _texts("flag_key experiment_key candidate") | VALUE_COLUMNS, version=3)
+UNIT_METRICS: Final = TableSpec("unit_metrics", _texts("flag_key experiment_key candidate") | VALUE_COLUMNS, version=4)
 
 RESULTS: Final = TableSpec(
     "results",

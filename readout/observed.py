@@ -44,6 +44,17 @@ UNUSABLE_RATE: Final = "the share of unusable answers"
 """The names of the built-in rates. They appear in place of a metric's name."""
 
 
+class HistoryAdjustment(NamedTuple):
+    """What CUPED does to a sample."""
+
+    shift: float
+    """What it adds to the value."""
+    remaining: float
+    """The variance after the adjustment, as a share of the plain variance."""
+    explained: float
+    """Likewise, the variance of what the units' histories predict."""
+
+
 @dataclass(frozen=True, slots=True)
 class MetricSample:
     """A metric in one variation."""
@@ -93,6 +104,15 @@ class MetricSample:
     """The numerator and the denominator of a ratio, per unit."""
     effective_calls: float = 0.0
     """For a quantile of calls: the effective sample size, given that a unit's calls are correlated."""
+    adjustment: HistoryAdjustment | None = None
+
+    @property
+    def adjusted(self) -> SummaryStats | None:
+        """The summary after CUPED, for intervals and forecasts. Worst cases need the real spread of the units."""
+        if self.summary is None or self.adjustment is None:
+            return self.summary
+        shift, remaining, _ = self.adjustment
+        return SummaryStats(self.summary.count, self.summary.value + shift, self.summary.variance * remaining)
 
 
 EMPTY_SAMPLE: Final = MetricSample(None, 0, 0, 0.0)
@@ -133,6 +153,8 @@ class InfluentialUnit:
     """The metric without this unit."""
     more: int = 0
     """How many further influential units are left out together with this unit, and are included in `share`."""
+    burst: datetime | None = None
+    """When the few minutes began in which this unit got most of its total."""
 
     def __str__(self) -> str:
         return f"the {self.attribute or 'unit'} {self.value!r}" + (f" and {self.more} more" if self.more else "")
@@ -220,6 +242,17 @@ class EarlyEvents:
 
 
 @dataclass(frozen=True, slots=True)
+class CapEffect:
+    """What a cap does to a metric, or to the parts of a ratio."""
+
+    uncapped: SamplePair
+    limit: float | None = None
+    """None for a ratio."""
+    units: ControlAndCandidate[int] = ControlAndCandidate(0, 0)  # noqa: RUF009 - immutable
+    """The units above the limit."""
+
+
+@dataclass(frozen=True, slots=True)
 class MetricStats:
     """A metric of a candidate and of control."""
 
@@ -257,6 +290,9 @@ class MetricStats:
     """By the name of the metric, or of each part of a ratio; only for metrics that need the zeros of a field."""
     early: Mapping[str, EarlyEvents] = field(default_factory=dict)
     """By the name of the metric or its part."""
+    cap: CapEffect | None = None
+    elapsed: float | None = None
+    """For a sum so far: the share of the metric window that has passed for the average unit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -385,6 +421,10 @@ class CandidateStats:
     """In an A/B test: when one of the two variations failed far more calls than usual."""
     low_values: Sequence[SevereFindings] = ()
     """The severe events that are too low for a finding, of the checks that also have milder events."""
+    earlier_splits: Sequence[str] = ()
+    """The flags whose variations before the release predict those of the test. The history is not used then."""
+    alike_splits: Sequence[str] = ()
+    """The other flags whose variations during the test go together with those of the test."""
 
 
 @dataclass(frozen=True, slots=True)

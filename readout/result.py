@@ -301,7 +301,9 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     second_reading: str | None = None
     """The reading of the data under which a better verdict does not hold, such as `without the outages`."""
     units_needed: int | None = None
-    """For an open metric of an imported test: the units of both variations that it would have needed."""
+    """For an open metric: the units of both variations with which it should get its verdict."""
+    days_needed: int | None = None
+    """The days until then, at the current traffic."""
     max_window: float | None = None
     """For a metric with a `minimumWindow`: the seconds after a unit's first exposure in which later visits count."""
     remedy: str | None = None
@@ -314,6 +316,18 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     """For a guardrail: the one-sided confidence level of the harmful end of its interval."""
     missing_data_bias: float | None = None
     """By how much missing values could flatter the candidate, in the metric's unit; null if there is no limit."""
+    cuped_width: float | None = None
+    """The interval's width as a share of the plain interval's; null if the units' history does not adjust the change."""
+    elapsed: float | None = None
+    """For a sum with a `minimumWindow`: the share of its window that has passed for the average unit."""
+    cap: float | None = None
+    """The highest value of a unit."""
+    control_capped_units: int | None = None
+    capped_units: int | None = None
+    """The units of the variation that are above the cap."""
+    uncapped_effect: float | None = None
+    uncapped_relative: float | None = None
+    """The change without any cap, like `effect` and `relative`."""
 
     @property
     def counts_later_visits(self) -> bool:

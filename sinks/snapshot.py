@@ -272,6 +272,18 @@ def select_tables(storage: Storage, selection: TableSelection) -> LakeSnapshot:
     return LakeSnapshot(selection.flag, manifests, (), files, (), missing, _count_unaccounted(manifests, listed))
 
 
+def snapshot_of_all_flags(storage: Storage, snapshot: LakeSnapshot, span: tuple[Instant, Instant]) -> LakeSnapshot:
+    """Return the files that a flag's manifests have for the valid events of a span, with any flag or without one."""
+    since, until = span
+    is_outside = (pc.field("min_event_time") >= until) | (pc.field("max_event_time") < since)
+    is_wanted = pc.field("table").isin(["events", "unjoined", "unit_events"]) & ~pc.coalesce(
+        is_outside, pc.scalar(value=False)
+    )
+    files = _as_files(_list_files(storage, snapshot.manifests).filter(is_wanted))
+    segments = [(manifest, segment) for manifest in snapshot.manifests for segment in manifest.segments]
+    return replace(snapshot, flag=None, files=files, segments=segments, missing=()).during(TimeSelection([span]))
+
+
 def group_partitions(snapshot: LakeSnapshot, min_rows: int) -> list[LakeSnapshot]:
     """Divide a snapshot into snapshots of whole partitions, each with at least `min_rows` rows if there are enough.
 

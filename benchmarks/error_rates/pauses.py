@@ -98,7 +98,7 @@ class PausedTest:
         window = DAY if self.metric == "visits" else _WEEK
 
         traffic = np.sort(time), np.arange(len(time))
-        windows = PausedWindows(window, [self.pause], traffic, grows=self.metric == "count")
+        windows = PausedWindows([self.pause], traffic, grows=self.metric == "count")
 
         looks = []
         for now in [*range(window + DAY, deadline + window, DAY), deadline + window]:
@@ -107,7 +107,7 @@ class PausedTest:
             in_window = (time >= entry[user]) & (time < ends[user])
             visits = np.bincount(user[in_window & ~is_paused], minlength=_USERS)[users]
             paused = np.bincount(user[in_window & is_paused], minlength=_USERS)[users]
-            paused_share, weight = windows.sum_shares(entry[users], visits)
+            paused_share, weight = windows.sum_shares(entry[users], window, visits)
             looks.append(_Look(users, visits, paused, 1 if self.metric == "visits" else 1 - paused_share / weight))
         return [*looks, looks[-1]]
 

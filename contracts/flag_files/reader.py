@@ -266,6 +266,7 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
             yield from _check_ratio(metric, path, experiment, content["experiment"]["metrics"])
         else:
             yield from _check_metric(metric, path, experiment.attributes)
+            yield from _check_cap(name, metric, experiment)
     metrics = content["experiment"].get("metrics")  # may be of any type
     yield from _check_references(experiment, metrics if isinstance(metrics, dict) else ())
     yield from _rules_without_control(experiment, variations)
@@ -389,12 +390,34 @@ def _check_minimum_window(metric: MetricDefinition, path: FieldPath) -> Iterator
         return
     if metric.kind == "quantile":
         yield path, "cannot be used with quantiles; remove it, or use kind: mean"
-    elif metric.aggregate not in {"mean", "each"}:
-        yield path, f"needs aggregate: mean or each, because {metric.aggregate} is unknown until the window ends"
+    elif metric.aggregate not in {"mean", "each", "sum", "count"}:
+        needs = "needs aggregate: mean, each, sum or count"
+        yield path, f"{needs}, because {metric.aggregate} is unknown until the window ends"
+    elif metric.aggregate in {"sum", "count"} and metric.margin and not metric.margin.is_relative:
+        problem = "is for the whole window, but minimumWindow compares smaller sums; write a margin such as 10%"
+        yield (*path[:-1], "margin"), problem
     elif metric.minimum_window >= metric.window:
         yield path, "must be shorter than window; set window to the length of the test, such as 28d"
     elif metric.minimum_window <= (metric.after or 0):
         yield path, "must be longer than after, which is also measured from the first exposure"
+
+
+def _check_cap(name: str, metric: MetricDefinition, experiment: Experiment) -> Iterator[FieldProblem]:
+    if metric.cap is None:
+        return
+    path = ("experiment", "metrics", name, "cap")
+    if metric.kind != "mean" or metric.aggregate == "each":
+        yield path, "is only for kind: mean with one value per unit; remove it"
+        return
+
+    for deciding_name in filter(None, (experiment.primary_metric, *experiment.guardrail_metrics)):
+        deciding = experiment.metrics.get(deciding_name)
+        if isinstance(deciding, RatioDefinition):
+            hides_harm = name == (deciding.numerator if deciding.goal == "decrease" else deciding.denominator)
+        else:
+            hides_harm = deciding_name == name and metric.goal == "decrease"
+        if hides_harm:
+            yield path, f"would hide the units that make {deciding_name} worse, such as runaway costs; remove it"
 
 
 def _check_field(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:

@@ -229,7 +229,7 @@ class CandidateAssessment:
     def row_of(self, metric: Metric | RatioMetric, pair: SamplePair) -> MetricRow:
         """Return a metric's row for other samples, such as those of the units that had no incident."""
         stats = replace(
-            self.stats.metrics[metric.name], overall=pair, final=None, dominant_units=(), second_readings={}
+            self.stats.metrics[metric.name], overall=pair, final=None, dominant_units=(), second_readings={}, cap=None
         )
         return self._row(metric, self._judge(metric, stats))
 
@@ -303,7 +303,7 @@ class CandidateAssessment:
         comparison = verdict.comparison
         is_open = verdict.name in {"open", "too_few"}
         needs_remedy = verdict.is_inconclusive and self.observed.phase == "ab"
-        needs_sample_size = is_open and self.observed.imported is not None  # an import gains no units, so has no date
+        needs_sample_size = is_open and self.observed.phase == "ab"
         ready_at = self._forecast.ready_at(metric, stats, comparison) if is_open else None
         units_needed = self._forecast.units_needed(metric, stats, comparison) if needs_sample_size else None
         criteria = self._final_criteria(metric) if verdict.is_final else self.criteria(metric)
@@ -319,6 +319,7 @@ class CandidateAssessment:
             margin_confidence=criteria.limit and round_significant(1 - criteria.limit.alpha / 2),
             ready_at=ready_at,
             units_needed=units_needed,
+            days_needed=self._forecast.days_until(metric, stats, units_needed) if units_needed else None,
             remedy=suggest_remedy(metric, stats.usage) if needs_remedy else None,
         )
 

@@ -270,7 +270,7 @@ class _WorstCaseAnalysis:
 
 def _estimate_effect(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceLevel) -> CandidateEffect:
     """Return the effect with its confidence intervals. Each variation needs at least two values."""
-    control, candidate = map(_summary, pair)
+    control, candidate = (sample.adjusted or _summary(sample) for sample in pair)
     standard_errors = level.critical_value(control.count + candidate.count)
     if pair.control.quantile_limits and pair.candidate.quantile_limits:
         return effect_of(*(quantile_bounds(sample.quantile_limits, standard_errors) for sample in pair))

@@ -1,12 +1,13 @@
 """Estimates when a running test will have enough units, at the current rate."""
 
-from dataclasses import dataclass
+import math
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from contracts.flags import Metric, RatioMetric
-from contracts.metrics.intervals import ControlAndCandidate
-from readout.decide.comparison import MetricComparison
-from readout.decide.plan import IntervalDesign, units_to_show
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
+from readout.decide.comparison import MetricComparison, has_margin
+from readout.decide.plan import IntervalDesign, minimum_detectable_effect, units_to_show
 from readout.format import to_second
 from readout.observed import MetricStats, ObservedRelease
 from readout.statistics import ConfidenceLevel, ErrorBudget
@@ -51,12 +52,30 @@ class SampleSizeForecast:
     def units_needed(
         self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison
     ) -> int | None:
-        """Return the total units of both variations that are needed to show that a metric is within its margin."""
-        needed = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))
+        """Return the total units of both variations that a metric needs for a verdict.
+
+        It must be within its margin. A primary metric without one has no such verdict, so its observed change must
+        become significant.
+        """
+        level = self.budget.deciding(metric.role)
+        if has_margin(metric) or comparison.effect is None or not comparison.has_enough:
+            needed = self._values_needed(metric, stats, comparison, level)
+        elif inputs := self._design(metric, stats, level):
+            control, design = inputs
+            needed = units_to_show(control, abs(comparison.effect.absolute.estimate), design)
+        else:
+            needed = None
         if not needed:
             return None
-        growth = needed / _count_values(stats)
-        return round(growth * sum(self._units))
+        return round(needed / _count_values(stats) * self._counted_units(metric, stats))
+
+    def days_until(self, metric: Metric | RatioMetric, stats: MetricStats, units: int) -> int | None:
+        """Return in how many days a metric will have the values of the result of `units_needed`."""
+        values = round(units * _count_values(stats) / self._counted_units(metric, stats))
+        if values <= _count_values(stats) or (last_entry := self._time_of_last_entry(stats, values)) is None:
+            return None
+        wait = last_entry - self.observed.as_of + timedelta(microseconds=metric.window.minimum)
+        return math.ceil(wait / timedelta(days=1))
 
     def time_to_gain(self, variation: str, missing: float) -> datetime | None:
         """Return when a variation will have gained the `missing` units, at the current rate and the latest split.
@@ -79,6 +98,10 @@ class SampleSizeForecast:
     @property
     def _units(self) -> ControlAndCandidate[int]:
         return self.observed.candidates[self.names.candidate].units
+
+    def _counted_units(self, metric: Metric | RatioMetric, stats: MetricStats) -> int:
+        """Return how many assigned units have given the metric's present values."""
+        return sum(self._units) if metric.unit else sum(sample.units for sample in stats.overall)
 
     def _time_of_last_entry(self, stats: MetricStats, values_needed: int | None) -> datetime | None:
         """Return when enough units will have entered to give a metric this number of values."""
@@ -103,28 +126,40 @@ class SampleSizeForecast:
     ) -> int | None:
         """Return how many values are needed to show that a metric is within its margin, given both variances.
 
-        This assumes no true difference. If the metric is still open at that size, it assumes the observed effect.
+        The new units are assumed to show only the harm that is certain so far, and the rest of today's loss fades as
+        they come. No assumption depends on the margin, so a wider margin is never due later.
         """
-        control = stats.overall.control.summary
-        candidate = stats.overall.candidate.summary
+        inputs = self._design(metric, stats, level)
+        if inputs is None:
+            return None
+        control, design = inputs
+
+        # Calls of other routes may hide harm, which leaves less of the margin for the interval.
+        def undiluted(loss: float) -> float:
+            return loss - comparison.hidden_loss if comparison.hidden_loss else loss * stats.contrast
+
+        usable_margin = undiluted(comparison.absolute_margin)
+        if comparison.effect is None or comparison.loss is None or not comparison.has_enough:
+            return units_to_show(control, usable_margin, design)
+
+        bias = sum(missing.max_favourable_bias(metric.goal) for missing in comparison.missing_data)
+        lasting = max(bias + max(-comparison.effect.absolute.towards(metric.goal).high, 0), 0)
+        values = _count_values(stats)
+        today = replace(design, level=self.budget.deciding(metric.role))
+        loss = undiluted(replace(comparison.margin, amount=comparison.loss).in_unit_of(control.value))
+        fading = max(loss - lasting - minimum_detectable_effect(control, values, today), 0)
+        return units_to_show(control, usable_margin - lasting, design, fading * values)
+
+    def _design(
+        self, metric: Metric | RatioMetric, stats: MetricStats, level: ConfidenceLevel
+    ) -> tuple[SummaryStats, IntervalDesign] | None:
+        """Return control's statistics, and all else that the interval depends on; None if no forecast is possible."""
+        control, candidate = (sample.adjusted for sample in stats.overall)
         if control is None or candidate is None or not all(self._units):
             return None
         if stats.contrast < MIN_CONTRAST or stats.coverage.problem:
             return None
-
-        design = IntervalDesign(metric.kind, level, self._candidate_share, candidate.variance)
-        # Calls of other routes may hide harm, which leaves less of the margin for the interval.
-        if comparison.hidden_loss:
-            usable_margin = comparison.absolute_margin - comparison.hidden_loss
-        else:
-            usable_margin = comparison.absolute_margin * stats.contrast
-        needed = units_to_show(control, usable_margin, design)
-        if needed is None or needed > control.count + candidate.count or comparison.effect is None:
-            return needed
-
-        favourable_bias = sum(missing.max_favourable_bias(metric.goal) for missing in comparison.missing_data)
-        harm = favourable_bias - comparison.effect.absolute.towards(metric.goal).estimate
-        return units_to_show(control, usable_margin - max(harm, 0), design)
+        return control, IntervalDesign(metric.kind, level, self._candidate_share, candidate.variance)
 
 
 def _count_values(stats: MetricStats) -> int:

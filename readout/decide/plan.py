@@ -59,6 +59,11 @@ class PlanningInputs:
     """By metric: the effective sample sizes of control and of a candidate today."""
     has_planned_end: bool = False
     usage: Mapping[str, UnitUsage] = field(default_factory=dict)
+    is_in_test: bool = False
+    with_history: Sequence[str] = ()
+    """The metrics whose variance is that after CUPED."""
+    rehearsed_days: float | None = None
+    """If the statistics are from before the test: the days of control's traffic that they cover."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +115,8 @@ class SampleSizePlan:
     """How long the canary of a release plan takes."""
     total_days: int | None = None
     """The canary, and the test until its deciding metrics can show their changes."""
+    shares: Mapping[str, float] = field(default_factory=dict)
+    """The split of the test."""
 
 
 def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
@@ -118,15 +125,17 @@ def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
     yields = {}
     values = {}
     usage = {}
+    with_history = []
     if first_candidate := next(iter(observed.candidates.values()), None):
         for name, stats in first_candidate.metrics.items():
-            control, candidate = (sample.summary for sample in stats.overall)
+            control, candidate = (sample.adjusted for sample in stats.overall)
             if control is None:
                 continue
             summaries[name] = control
             yields[name] = _values_per_unit(stats, assigned_units=sum(first_candidate.units))
             values[name] = control.count, candidate.count if candidate else 0
             usage[name] = stats.usage
+            with_history += [name] if stats.overall.control.adjustment else []
 
     return PlanningInputs(
         summaries=summaries,
@@ -136,6 +145,8 @@ def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
         values=values,
         has_planned_end=observed.planned_end is not None,
         usage=usage,
+        is_in_test=observed.phase == "ab" and bool(summaries),
+        with_history=with_history,
     )
 
 
@@ -150,14 +161,17 @@ def _values_per_unit(stats: MetricStats, assigned_units: int) -> ValuesPerUnit:
     )
 
 
-def units_to_show(control: SummaryStats, change: float, design: IntervalDesign) -> int | None:
+def units_to_show(
+    control: SummaryStats, change: float, design: IntervalDesign, observed_loss: float = 0.0
+) -> int | None:
     """Return how many units with a value control and a candidate need together to show a change.
 
     That is the size at which the `minimum_detectable_effect` falls below the change; None if no test gets so large.
+    `observed_loss` is a loss of the units so far, times their number. Further units dilute it.
     """
 
     def is_shown(units: int) -> bool:
-        return minimum_detectable_effect(control, units, design) < change
+        return minimum_detectable_effect(control, units, design) + observed_loss / units < change
 
     if not is_shown(_MAX_UNITS):
         return None
@@ -216,6 +230,7 @@ def plan(contract: Contract, inputs: PlanningInputs, change: Margin | None = Non
         bottleneck=bottleneck,
         canary_days=canary,
         total_days=None if test_days is None else test_days + (canary or 0),
+        shares=shares,
     )
 
 
@@ -301,8 +316,13 @@ def _units_for(values: float, values_per_unit: ValuesPerUnit, units_so_far: int)
 
 
 def _shares(contract: Contract, inputs: PlanningInputs) -> dict[str, float]:
-    """Return each variation's share of the units: by the allocation if it includes control, or else equal shares."""
+    """Return each variation's share of the units: by the allocation if it includes control, or else equal shares.
+
+    Until the test has begun, the allocation of a file with a canary is that canary's.
+    """
     shares = dict(contract.allocation)
+    if "canary" in dict(contract.states) and not inputs.is_in_test:
+        shares = dict.fromkeys(shares, 1.0)
     if contract.control not in shares or len(shares) == 1:
         running = [name for name in contract.variations if inputs.units.get(name) or name == contract.control]
         has_running_candidate = len(running) > 1

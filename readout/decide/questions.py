@@ -17,7 +17,7 @@ from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.rows import effect_row
 from readout.decide.second_readings import Question, SecondResult
 from readout.decide.verdicts import MetricVerdict
-from readout.format import change, plain, shortlist
+from readout.format import capitalize_first, change, plain, shortlist
 from readout.observed import metrics_by_role
 from readout.result import GOOD_VERDICTS, ReasonRow
 
@@ -47,6 +47,7 @@ def describe_questions(assessment: CandidateAssessment, reasons: Iterable[Reason
     for metric in metrics_by_role(assessment.contract):
         if not _is_held(assessment, metric):
             yield from (text for text in _sentences(assessment, assessment.verdicts[metric.name]) if text not in asked)
+        yield from _name_unasked(assessment, metric)
 
 
 def ask(
@@ -74,6 +75,19 @@ def _is_held(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> b
     is_withheld = verdict.withheld_by is not None and verdict.name not in GOOD_VERDICTS
     needs_verdict = assessment.observed.phase == "ab" or verdict.cause == "doubted_ids"
     return is_withheld and needs_verdict and metric.role != "other"
+
+
+def _name_unasked(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> Iterator[str]:
+    """Name what shapes a figure, even if its verdict holds either way: the largest unit, or a difference before."""
+    stats = assessment.stats.metrics[metric.name]
+    heaviest = [unit for unit in stats.dominant_units if unit.whole == "total"][:1]
+    readings = assessment.second_readings.of_metric(metric, replace(stats, dominant_units=heaviest))
+    asked = {result.reading.cause for result in assessment.verdicts[metric.name].questions}
+    for reading in readings:
+        if reading.cause in {"dominant", "history"} - asked and assessment.is_comparable:
+            question = reading.question
+            result = _describe_change(assessment, reading.judge(metric, assessment.criteria(metric)))
+            yield f"{question.seen} {capitalize_first(question.condition)}, the result is: {result}."
 
 
 def _sentences(assessment: CandidateAssessment, verdict: MetricVerdict) -> Iterator[str]:

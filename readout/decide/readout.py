@@ -38,7 +38,7 @@ from readout.decide.proofs.proof import Proof
 from readout.decide.questions import describe_questions
 from readout.decide.release.proposal import with_release
 from readout.decide.winners import choose_winner
-from readout.format import describe_basis, to_second
+from readout.format import describe_basis, shortlist, to_second
 from readout.observed import ObservedRelease, metrics_by_role
 from readout.result import (
     STOP_STEPS,
@@ -186,7 +186,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         proofs[name] = prove(assessment)
         advice[name] = advise(assessment, proofs[name])
         proofs[name] = with_crossed_rates(assessment, proofs[name])
-        notes += _describe_unweighted_units(assessment)
+        notes += [*_describe_other_splits(assessment), *_describe_unweighted_units(assessment)]
         notes += [*describe_gaps(assessment), *describe_responses(assessment)]
         notes += describe_questions(assessment, advice[name].reasons)
         notes += [*describe_omissions(assessment), *describe_strays(assessment)]
@@ -243,6 +243,20 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         periods=[period for assessment in assessments for period in assessment.stats.periods],
         traces=observed.traces,
     )
+
+
+def _describe_other_splits(assessment: CandidateAssessment) -> Iterator[str]:
+    """Name the flags whose variations go together with those of the test."""
+    if flags := assessment.stats.alike_splits:
+        yield (
+            f"This test splits its units like {shortlist(flags)}, so these results include the effects of both. Give "
+            "each flag its own salt in the flag service, or run the tests one after the other."
+        )
+    if flags := assessment.stats.earlier_splits:
+        yield (
+            f"The units' variations depend on those that they had under {shortlist(flags)} before the release. So their "
+            "history could bias the results, and is not used."
+        )
 
 
 def _describe_unweighted_units(assessment: CandidateAssessment) -> Iterator[str]:

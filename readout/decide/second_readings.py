@@ -19,7 +19,7 @@ from contracts.metrics.traits import NEARLY_ALL_SHARE, reads_yes_or_no
 from contracts.text.formatting import count_of, share
 from contracts.text.one_line import shorten
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
-from readout.format import capitalize_first, moment, shortlist
+from readout.format import capitalize_first, moment, plain, shortlist
 from readout.observed import CandidateStats, DoubtedIds, MetricSample, MetricStats, ObservedRelease, SamplePair
 from readout.result import ReasonCode
 
@@ -99,6 +99,7 @@ class SecondReadings:
             self._as_ratings,
             self._with_unitless_events,
             self._with_handovers,
+            self._with_history,
         )
         return [reading for read in readings for reading in read(metric, stats)]
 
@@ -121,14 +122,17 @@ class SecondReadings:
     def _stats(self) -> CandidateStats:
         return self.observed.candidates[self.names.candidate]
 
-    def _without_dominant_units(self, _: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
+    def _without_dominant_units(self, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
         for dominant in stats.dominant_units:
             part = f"{share(dominant.share)} of a variation's {dominant.whole}"
+            if dominant.burst:
+                part += f", most of it at {moment(dominant.burst)} UTC"
+            may_cap = dominant.whole == "total" and metric.kind == "mean" and metric.goal == "increase"
             question = Question(
                 "dominant",
                 "without the dominant unit or customer",
                 "Is it a bot or a test?",
-                "If so, exclude its segment.",
+                "If so, exclude its segment." + (" If not, a cap such as p99 limits its value." if may_cap else ""),
                 seen=f"{capitalize_first(str(dominant))} has {part}.",
             )
             yield SecondReading("dominant", dominant.others, question)
@@ -234,6 +238,17 @@ class SecondReadings:
             fallbacks = _value(rates["fallback"]) + _value(rates["control_fallback"])
             handovers = _value(rates["handover"]) + _value(rates["control_handover"]) - fallbacks
             yield SecondReading("handover", stats.overall, self.handover_question(), lost_contrast=handovers)
+
+    def _with_history(self, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
+        names = " and ".join(part.name for part in metric.parts)
+        question = Question(
+            "ambiguous",
+            "allowing for that difference",
+            "Were the variations assigned at random?",
+            f"If so, add cuped: false to the metric {names}. If not, assign them anew in a new experiment.",
+            seen=f"The variations differed in {plain(metric.name)} before the release, so the readout does not adjust it.",
+        )
+        return _sampled("history", stats, question)
 
     def _ask_about_ids(self, doubted: DoubtedIds) -> Question:
         seen = describe_doubted_ids(doubted)

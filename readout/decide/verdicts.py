@@ -42,6 +42,7 @@ VerdictCause = Literal[
     "too_few",
     "diluted",
     "refusals",
+    "uncapped",
     "interval",
 ]
 """The causes of a verdict, besides those of second readings."""
@@ -126,7 +127,8 @@ def judge(
 
     # The final samples already leave out periods with an undeclared split, so that reading is not repeated.
     readings = [reading for reading in context.readings if reading.cause != "undeclared_split"]
-    final = _Analysis(metric, stats, stats.final, final_criteria, replace(context, readings=readings)).judge()
+    final_context = replace(context, readings=readings)
+    final = _Analysis(metric, replace(stats, cap=None), stats.final, final_criteria, final_context).judge()
     is_more_conclusive = sequential.name == "open" or final.name in {"better", "worse"}
     return final._replace(is_final=True) if is_more_conclusive else sequential
 
@@ -148,6 +150,7 @@ class _Analysis:
             self._check_omitted_answer,
             self._check_recount,
             self._check_harm,
+            self._check_harm_without_cap,
             self._check_margin,
             self._check_values,
             self._check_comparable,
@@ -208,6 +211,15 @@ class _Analysis:
         if unharmed := [result for result in self._results_of("attrition") if result.finding != "worse"]:
             return MetricVerdict("open", "attrition", self._comparison, questions=unharmed)
         return self._interval_verdict()
+
+    def _check_harm_without_cap(self) -> MetricVerdict | None:
+        """Return `worse` if a cap hides harm. The verdict has the capped values, and the change without the cap."""
+        if self.stats.cap is None or not self.context.is_comparable:
+            return None
+        uncapped = compare(self.stats.cap.uncapped, self.metric, self.criteria)
+        if uncapped.finding != "worse":
+            return None
+        return MetricVerdict("worse", "uncapped", replace(uncapped, pair=self._comparison.pair))
 
     def _check_margin(self) -> MetricVerdict | None:
         """Return `unfit` if the flag file's margin is so wide that any candidate would pass."""

@@ -26,8 +26,10 @@ from readout.observe.metrics.influential_units import InfluenceFinder
 from readout.observe.metrics.samples import MetricSampler
 from readout.observe.metrics.segments import Segment, find_segments
 from readout.observe.metrics.usage import sample_return_days, usage_of
+from readout.observe.metrics.variance_reduction import differed_before, measure_cap, measure_elapsed
 from readout.observe.second_readings import SecondSampler
 from readout.observe.traffic.calls import read_calls, with_recounted_rates
+from readout.observe.traffic.dependence import find_dependent_flags
 from readout.observe.traffic.dilution import measure_dilution, measure_paused_share
 from readout.observe.traffic.moves import count_moved, current_split
 from readout.observe.traffic.outages import outage_scope
@@ -50,6 +52,7 @@ from unit_metrics.cohorts.measurement import CohortMeasurement, is_conversion_ra
 from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, ExperimentPopulation
 from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import GroupValues, ReadValues
+from unit_metrics.cuped.assignments import Assignments
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.entry_query import BILL_RECOUNT, ID_RECOUNTS
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -66,9 +69,14 @@ class CandidateReader:
     candidate: str
     final_at: Instant | None
     """The planned end of the test, if it has come and qualifies for a final analysis."""
+    earlier_assignments: Assignments = field(default_factory=dict)
+    other_assignments: Assignments = field(default_factory=dict)
+    """The variations of all flags during the units' history, and of other flags during the test."""
     scope: str = PHASE_SCOPE
     """The scope of the compared units. Only a recount has others."""
     _measurements: dict[str, CohortMeasurement] = field(default_factory=dict)
+    _adjusted: set[str] = field(default_factory=set)
+    """The metrics whose samples use the history. `_read_metric` decides that, also for the recounts."""
 
     def read(self) -> CandidateStats:
         """Return the candidate's statistics against control: its metrics, its calls, and the checks of its split."""
@@ -94,6 +102,8 @@ class CandidateReader:
             doubted_ids=self._doubted_ids,
             outages=[(to_datetime(span.since), to_datetime(span.until)) for span in self._outages],
             moved=count_moved(cohort) if population.phase == "ab" else ControlAndCandidate(0, 0),
+            earlier_splits=self._earlier_splits,
+            alike_splits=find_dependent_flags(cohort, self.other_assignments),
         )
         if not self._doubted_ids:
             return stats
@@ -105,6 +115,21 @@ class CandidateReader:
         kinds_of_unit = dict.fromkeys([None, *(metric.unit for metric in self.population.history.contract.all_metrics)])
         recounts = [(scope, unit) for scope in ID_RECOUNTS for unit in kinds_of_unit if self._changes(scope, unit)]
         return read_doubted_ids(self.population.reader, starmap(self._cohort, recounts))
+
+    @cached_property
+    def _earlier_splits(self) -> list[str]:
+        return find_dependent_flags(self._cohort(), self.earlier_assignments)
+
+    def _choose_adjustment(self, metric: Metric | RatioMetric) -> dict[str, list[SamplePair]]:
+        """Use a metric's history if that is fair. If the variations differed before, return it as a second reading."""
+        if self._earlier_splits or not any(part.name in self.population.histories for part in metric.parts):
+            return {}
+        adjusted = replace(self._sampler(metric, self._measure(metric).values), uses_history=True).pair()
+        if differed_before(adjusted, self.population.history.contract):
+            return {"history": [adjusted]}
+        if adjusted.control.adjustment:
+            self._adjusted.add(metric.name)
+        return {}
 
     @cached_property
     def _second_sampler(self) -> SecondSampler:
@@ -144,6 +169,7 @@ class CandidateReader:
         """Return all statistics of a metric. Those that only a decision needs are left out for the role `other`."""
         cohort = self._cohort(unit=metric.unit)
         measured = self._measure(metric)
+        with_history = self._choose_adjustment(metric)
         sampler, contrast = self._prepare_sampler(metric)
 
         overall = sampler.pair()
@@ -155,7 +181,7 @@ class CandidateReader:
         stats = MetricStats(
             overall=overall,
             provisional=so_far,
-            second_readings=self._second_sampler.sample(sampler, metric),
+            second_readings=self._second_sampler.sample(sampler, metric) | with_history,
             contrast=contrast,
             coverage=coverage_of(self.population, cohort, metric, measured),
             trend=_read_trend(replace(sampler, undiluted=None), overall),
@@ -163,6 +189,8 @@ class CandidateReader:
             field_use=read_field_use(cohort, metric, measured.values),
             usage=usage_of(cohort, metric),
             alongside={rival: sampler.without(spans).pair() for rival, spans in self._spans_without_rival.items()},
+            cap=measure_cap(sampler, metric, measured.cap, so_far=self.population.is_provisional),
+            elapsed=measure_elapsed(sampler, metric),
         )
 
         is_deciding = metric.role != "other"
@@ -246,10 +274,12 @@ class CandidateReader:
         return sampler.pair()
 
     def _sample_unweighted(self, metric: Metric | RatioMetric) -> SamplePair:
-        return replace(self._sampler(metric, self._measure(metric).values), weights=EQUAL_WEIGHTS.of_units).pair()
+        sampler = self._sampler(metric, self._measure(metric).values)
+        return replace(sampler, weights=EQUAL_WEIGHTS.of_units, uses_history=False).pair()
 
     def _sampler(self, metric: Metric | RatioMetric, values: ReadValues) -> MetricSampler:
-        sampler = MetricSampler(self._cohort(unit=metric.unit), values, metric.quantile)
+        cohort = self._cohort(unit=metric.unit)
+        sampler = MetricSampler(cohort, values, metric.quantile, uses_history=metric.name in self._adjusted)
         return replace(sampler, identified=count_identified(self._cohort(), metric.unit)) if metric.unit else sampler
 
     def _cohort(self, scope: str | None = None, unit: str | None = None) -> Cohort:

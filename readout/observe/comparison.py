@@ -28,6 +28,7 @@ from readout.observe.traffic.exclusions import describe_exclusions
 from readout.observe.traffic.outages import find_outages, outage_scope
 from readout.observed import (
     INCIDENTS,
+    CandidateStats,
     ObservedRelease,
     metrics_by_role,
 )
@@ -36,6 +37,9 @@ from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.traces import worst_traces
 from unit_metrics.cohorts.unit_sets import UnitSet, entry_span
+from unit_metrics.cuped.assignments import read_assignments, sample_other_flags
+from unit_metrics.cuped.period import end_of_history
+from unit_metrics.cuped.values import read_histories, span_of_history
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.history import ExperimentHistory, Phase
 from unit_metrics.kernel.spans import TimeSpan
@@ -55,7 +59,12 @@ def select_population(
         reader, history, phase, control, attributes, ids, segments, with_ids, with_profiles=with_ids, with_recounts=True
     )
     outages = {outage_scope(name): find_outages(population, name) for name in population.candidates if phase == "ab"}
-    return replace(population, outages={scope: spans for scope, spans in outages.items() if spans})
+    until = end_of_history(history) if phase == "ab" else None
+    return replace(
+        population,
+        outages={scope: spans for scope, spans in outages.items() if spans},
+        histories=read_histories(reader, history.contract, until) if until else {},
+    )
 
 
 def add_comparison(
@@ -94,7 +103,7 @@ def add_comparison(
         first_entry=to_datetime(entered.since),
         last_entry=to_datetime(entered.until - 1),
         data_until=min(to_datetime(_data_until(population, entered)), observed.as_of),
-        candidates={name: CandidateReader(population, name, final_at).read() for name in population.candidates},
+        candidates=_read_candidates(population, enrolment, final_at),
         marks=_count_marks_by_variation(units),
         share_metrics=_share_metrics(history.contract, provisional),
         chosen_later=find_chosen_later(history, entered.since),
@@ -102,6 +111,7 @@ def add_comparison(
         sql=analyst_query(history, final_at),
         notes=[
             *timeline.describe_restarts(population),
+            *_describe_lacking_final_analysis(population, metadata, planned_end),
             *timeline.describe_outages(history, entered, metadata.steps),
             *describe_exclusions(population.reader, history),
             *gap_notes,
@@ -130,6 +140,27 @@ def select_uncompared_units(
     reference = contract.control or next(iter(contract.variations))  # a population needs a control, but any will do
     population = ExperimentPopulation(reader, history, phase, reference, with_ids=with_ids, with_profiles=with_ids)
     return {name: population.entries(since=0).units(name, PHASE_SCOPE) for name in [reference, *contract.variations]}
+
+
+def _read_candidates(
+    population: ExperimentPopulation, enrolment: TimeSpan, final_at: Instant | None
+) -> dict[str, CandidateStats]:
+    reader, contract = population.reader, population.history.contract
+    until = end_of_history(population.history) if population.histories else None
+    earlier = read_assignments(reader, span_of_history(contract, until)) if until else {}
+    others = sample_other_flags(reader, contract.flag_key, enrolment) if population.phase == "ab" else {}
+    return {name: CandidateReader(population, name, final_at, earlier, others).read() for name in population.candidates}
+
+
+def _describe_lacking_final_analysis(
+    population: ExperimentPopulation, metadata: FlagMetadata, planned_end: Instant | None
+) -> Iterator[str]:
+    has_end = population.phase == "ab" and population.history.contract.decision_time and not metadata.imported
+    if has_end and planned_end is None:
+        yield (
+            "This test has no final analysis, because its end was set or moved after its first unit had entered. "
+            "Its sequential intervals stay valid."
+        )
 
 
 def _planned_end(population: ExperimentPopulation, metadata: FlagMetadata, entered: TimeSpan) -> Instant | None:

@@ -5,7 +5,9 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
-from contracts.text.formatting import count_of, duration
+import msgspec
+
+from contracts.text.formatting import count_of, duration, share
 from readout.decide.explain.explanation import (
     is_deleted,
     is_guessed,
@@ -15,6 +17,7 @@ from readout.decide.explain.undecided import (
 )
 from readout.format import (
     change,
+    count_units,
     format_value,
     is_percentage,
     join_names,
@@ -70,7 +73,8 @@ def footnotes(readout: FullReadout) -> list[str]:
         f"The gain on {name_in_sentence(readout, row)} is not significant {_condition_of_gain(row)}."
         for row in filter(_has_unconfirmed_gain, readout.metrics)
     )
-    return [*_describe_confidence(readout.metrics), *gains, *_describe_strict_verdicts(readout.metrics)]
+    methods = [*_describe_history(readout), *_describe_caps(readout)]
+    return [*methods, *_describe_confidence(readout.metrics), *gains, *_describe_strict_verdicts(readout.metrics)]
 
 
 def describe_weighting(readout: FullReadout) -> Iterator[str]:
@@ -91,6 +95,33 @@ def describe_weighting(readout: FullReadout) -> Iterator[str]:
 def name_in_sentence(readout: FullReadout, row: MetricRow) -> str:
     """Return a metric's name, with the candidate if there are several."""
     return f"{plain(row.name)} with {row.variation}" if readout.has_several_candidates else plain(row.name)
+
+
+def _describe_history(readout: FullReadout) -> Iterator[str]:
+    gains = [
+        f"{name_in_sentence(readout, row)} by {1 - row.cuped_width:.0%}" for row in readout.metrics if row.cuped_width
+    ]
+    if gains:
+        yield (
+            f"The {unit_name(readout.unit)}' history (CUPED) narrows the interval of {join_names(gains)}. It adjusts "
+            "the change, and leaves the values as they are."
+        )
+
+
+def _describe_caps(readout: FullReadout) -> Iterator[str]:
+    for row in readout.metrics:
+        name = name_in_sentence(readout, row)
+        if row.cap is not None:
+            capped = count_units(row.capped_units or 0, row.unit or readout.unit)
+            yield (
+                f"The cap of {name} is {format_value(row.cap, row)}; it limits {capped} in {row.variation}, and "
+                f"{row.control_capped_units:,} in {readout.control}."
+            )
+        if row.cause == "uncapped":
+            yield f"Without the cap, {name} is worse, so the table has that change."
+        elif row.uncapped_effect is not None:
+            uncapped = msgspec.structs.replace(row, effect=row.uncapped_effect, relative=row.uncapped_relative)
+            yield f"Without the cap, the change in {name} is {change(uncapped)}."
 
 
 def _describe_confidence(rows: Sequence[MetricRow]) -> Iterator[str]:
@@ -166,7 +197,9 @@ def notes(readout: FullReadout, row: MetricRow) -> str:
         parts.append(basis)
     if row.window > _DAY_S and not row.is_provisional:
         parts.append(f"after {duration(row.window * 1_000_000)}")
-    if row.counts_later_visits:
+    if row.elapsed and row.max_window:
+        parts.append(f"so far, {share(row.elapsed)} of {duration(row.max_window * 1_000_000)}")
+    elif row.counts_later_visits:
         parts.append("with later visits")
     if row.is_final:
         parts.append("final analysis")

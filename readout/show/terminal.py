@@ -164,7 +164,8 @@ def _metrics_and_proofs(readout: FullReadout, width: int) -> Iterator[Renderable
 def _comparison(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     """Yield the undecided metrics with advice on them, and then the table of all metrics."""
     yield from _undecided_table(readout)
-    notes = undecided_words.worst_cases(readout) + undecided_words.remedies(readout) + undecided_words.margins(readout)
+    notes = undecided_words.forecasts(readout) + undecided_words.worst_cases(readout)
+    notes += undecided_words.remedies(readout) + undecided_words.margins(readout)
     if notes:
         yield Text(" ".join(notes), "dim")
     yield from metrics_table(readout, width)

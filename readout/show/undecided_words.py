@@ -6,6 +6,7 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Final, NamedTuple
 
+from contracts.text.formatting import count_of
 from readout.decide.explain.margins import smallest_margin
 from readout.decide.explain.pauses import kind_of
 from readout.decide.explain.undecided import (
@@ -15,6 +16,8 @@ from readout.decide.explain.undecided import (
     undecided_rows,
 )
 from readout.format import (
+    capitalize_first,
+    change,
     day,
     format_value,
     future_day,
@@ -22,6 +25,7 @@ from readout.format import (
     join_names,
     label,
     plain,
+    unit_name,
 )
 from readout.result import FullReadout, MetricRow, NextStep
 from readout.show.metric_words import name_in_sentence
@@ -82,6 +86,22 @@ def worst_cases(readout: FullReadout) -> list[str]:
                 f"The confidence interval of {name_in_sentence(readout, row)} ends at {interval_end}; "
                 f"the worst case also allows for {join_names(_further_risks(row, readout.control))}."
             )
+    return sentences
+
+
+def forecasts(readout: FullReadout) -> list[str]:
+    """Say how many more units each undecided primary or guardrail metric needs, and how many days if that is known."""
+    sentences = []
+    for row in readout.metrics:
+        is_waited_for = row.role != "other" and readout.next_steps[row.variation] in {"continue", "keep_control"}
+        missing = (row.units_needed or 0) - readout.units[readout.control] - readout.units[row.variation]
+        if is_waited_for and row.cause in {"interval", "too_few"} and missing > 0:
+            units = f"about {float(f'{missing:.2g}'):,.0f} more {unit_name(readout.unit)}"
+            days = f", or {count_of(row.days_needed, 'day')}," if row.days_needed else ""
+            confirms_change = row.role == "primary" and row.margin_is_default and row.cause == "interval"
+            goal = f"to confirm a change of {change(row)}" if confirms_change else "for a verdict"
+            sooner = "; fewer as later visits count" if row.counts_later_visits else ""
+            sentences.append(f"{capitalize_first(name_in_sentence(readout, row))} needs {units}{days} {goal}{sooner}.")
     return sentences
 
 

@@ -18,6 +18,7 @@ from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.traits import silence_counts_as_gap
 from sinks.committing.manifest import merge_ranges
 from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.cohorts.caps import apply_cap
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues, ReadValues, read_ratio, values_of
 from unit_metrics.entries.entries import UnitGroup
@@ -51,6 +52,8 @@ class CohortMeasurement:
     """For each variation, the entry time since which it has had no rows while the other variation has had rows."""
     interrupted: Sequence[TimeSpan]
     """The entry times of units whose window was cut short; their values are left out."""
+    cap: float | None = None
+    """The highest value of a unit, if the metric has a cap."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,8 +116,10 @@ def measure(cohort: Cohort, metric: Metric | RatioMetric, *, so_far: bool = Fals
     if uncovered:
         rule = replace(rule, left_out=[*rule.left_out, *uncovered])
         covered = cohort.summarise(_count_due, rule.read)
+    values, cap = apply_cap(cohort, rule.read, metric.cap) if metric.cap else (rule.read, None)
     return CohortMeasurement(
-        values=rule.read,
+        values=values,
+        cap=cap,
         due=covered,
         uncovered=uncovered,
         uncovered_units=_count_compared(cohort, due) - _count_compared(cohort, covered),
@@ -147,6 +152,7 @@ def _combine_ratio(cohort: Cohort, numerator: CohortMeasurement, denominator: Co
     return replace(
         less_complete,
         values=values,
+        cap=None,
         due=cohort.summarise(_count_due, values),
         stopped_since=ControlAndCandidate(*(first or second for first, second in stops)),
     )

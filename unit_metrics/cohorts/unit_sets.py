@@ -11,6 +11,7 @@ from contracts.durations import MINUTE
 from unit_metrics.entries.entries import EntryLayout, EntryTable, UnitGroup
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.entry_tasks import EntryPlan
+from unit_metrics.entries.unit_histories import UnitHistories
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import TimeSpan, enclosing_span
 from unit_metrics.tasks.engine import Closable, Engine
@@ -44,14 +45,20 @@ class EntrySet:
     _arrivals: dict[tuple[str, str], _Arrivals] = field(default_factory=dict, compare=False)
 
     @classmethod
-    def read(cls, reader: SnapshotReader, history: ExperimentHistory, query: EntryQuery) -> Self:
+    def read(
+        cls,
+        reader: SnapshotReader,
+        history: ExperimentHistory,
+        query: EntryQuery,
+        histories: UnitHistories | None = None,
+    ) -> Self:
         """Run a task for each slice of the units."""
         reader = history.survey.reader_for(reader, query.unit)
         call_counts = history.survey.calls_per_part(reader)
         if query.only:  # a single unit fits into one task
             reader, call_counts = reader.for_unit(query.only), [0]
 
-        plan = EntryPlan(history, query)
+        plan = EntryPlan(history, query, histories or {})
         parts = zip(reader.parts, call_counts, strict=True)
         tasks = [PartTask[Closable](part, task) for part, call_count in parts for task in plan.tasks_for(call_count)]
         return cls(reader.engine, reader.keep(tasks, "Reading events"), plan.layout)

@@ -13,6 +13,7 @@ from contracts.metrics.traits import declares_missing, doubts_free_calls, is_exp
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.measuring import ONLY_UNREADABLE
+from unit_metrics.entries.unit_histories import HISTORY_PART
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.lake.metrics import needs_every_value
 
@@ -58,6 +59,10 @@ class GroupValues:
     """For a sum that presumes zeros: whether a unit has no rows, and a cache answered all its requests."""
     parts: Sequence[GroupValues] = ()
     """The numerator and the denominator of a ratio."""
+    history: Floats | None = None
+    """Each unit's value before the release, or NaN; None if no unit has one."""
+    elapsed: Floats | None = None
+    """For a sum so far: the share of each unit's metric window that counts."""
 
     @property
     def means(self) -> Floats:
@@ -87,6 +92,8 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
         share_without_field=group.metric_column(metric.name, "_lacking") if may_lack_terms else None,
         reports=None if events is None else ReportingCounts(events, group.answers(metric.window, per_step=per_step)),
         failures=RequestFailures(group["unanswered"], group["requests"]),
+        history=group.metric_column(metric.name, HISTORY_PART),
+        elapsed=group.window_lengths(metric.window) / metric.window_us if metric.is_sum_so_far else None,
     )
     values = _excuse_fields(values, group, "retried_attempts")
     if is_expense(metric) and group["cache_hits"].any():

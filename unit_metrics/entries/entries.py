@@ -116,6 +116,10 @@ class UnitGroup:
             is_outside[self.rows_in(span)] = False
         return is_outside
 
+    def window_lengths(self, window: MetricWindow) -> Integers:
+        """Return for how long after its entry each unit's events count."""
+        return np.clip(self._query.grows_until - self.entered_at, window.minimum, window.maximum)
+
     def attribute(self, name: str) -> DictionaryColumn:
         """Return an attribute at entry."""
         values: DictionaryColumn = self[f"attribute_{self._query.attributes.index(name)}"]

@@ -25,6 +25,7 @@ from unit_metrics.entries.findings import FindingBits
 from unit_metrics.entries.passes import ChunkPasses
 from unit_metrics.entries.reading_rows import ReadingConverter
 from unit_metrics.entries.routes import CallClassifier
+from unit_metrics.entries.unit_histories import UnitHistories, with_histories
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import TimeSpan
@@ -48,12 +49,14 @@ class EntryTask:
     compute: EntryComputer
     chunk_bytes: int
     """An estimate of a chunk's size in the scratch files."""
+    histories: UnitHistories
 
     def __call__(self, records: LakeRecords) -> ScratchBlocks[EntryTable]:
         read_rows = partial(self._read_rows, records)
         passes = ChunkPasses(self.calls.schema, self.readings.schema, read_rows, self.compute)
         with closing(passes.run(self.units, self.chunk_bytes)) as entries:
-            return ScratchBlocks(into_blocks(entries, self.layout))
+            joined = (with_histories(chunk, self.histories, self.layout.metric_columns) for chunk in entries)
+            return ScratchBlocks(into_blocks(joined, self.layout))
 
     def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
         """Yield the calls and the readings of some units."""
@@ -83,6 +86,7 @@ class EntryPlan:
 
     history: ExperimentHistory
     query: EntryQuery
+    histories: UnitHistories
 
     @cached_property
     def layout(self) -> EntryLayout:
@@ -106,6 +110,7 @@ class EntryPlan:
                 readings=self._reading_converter,
                 compute=EntryComputer(self.query, self._reading_converter, self._windows, counted_routes),
                 chunk_bytes=self._estimate_bytes(call_count // slice_count // chunk_count + 1),
+                histories=self.histories,
             )
 
     def _estimate_bytes(self, call_count: int) -> int:

@@ -96,16 +96,15 @@ class PausedWindows:
     Time is measured in the flag's calls, so that a working day counts for more than a night.
     """
 
-    window: Duration
     pauses: Sequence[TimeSpan]
     traffic: tuple[Integers, Integers]
     """Ascending times, and the number of calls up to each time."""
     grows: bool
     """Whether the metric grows with each request, like a sum. Then a heavy user has more of the difference."""
 
-    def sum_shares(self, entries: Integers, requests: Integers) -> tuple[float, float]:
+    def sum_shares(self, entries: Integers, lengths: Integers | Duration, requests: Integers) -> tuple[float, float]:
         """Return the weighted sum of the paused shares of these units' windows, and the sum of the weights."""
-        ends = entries + self.window
+        ends = entries + lengths
         paused_calls = np.zeros(len(entries))
         for pause in self.pauses:
             paused_calls += self._count_calls(pause.since, ends.clip(*pause)) * (entries < pause.since)

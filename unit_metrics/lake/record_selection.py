@@ -26,7 +26,8 @@ OUTCOME_KINDS: Final[tuple[Kind, ...]] = ("outcome", "guardrail")
 class RecordSelection:
     """Some columns of a flag's events of some kinds."""
 
-    flag_key: str
+    flag_key: str | None
+    """None selects all flags."""
     kinds: Collection[Kind]
     columns: Collection[str]
     since: Instant = 0
@@ -38,7 +39,9 @@ class RecordSelection:
 
     def select(self, rows: pa.RecordBatch, dated_at: str) -> pa.RecordBatch | None:
         """Return the selected events among stored rows; None if there are none."""
-        is_selected = _is_any_of(rows["flag_key"], [self.flag_key]) & _is_any_of(rows["kind"], self.kinds)
+        is_selected = _is_any_of(rows["kind"], self.kinds)
+        if self.flag_key is not None:
+            is_selected &= _is_any_of(rows["flag_key"], [self.flag_key])
         if "is_open" in rows.column_names:
             is_selected &= to_mask(rows["is_open"])
         if self.since and is_selected.any():
@@ -53,10 +56,11 @@ class RecordSelection:
 
     def sql(self) -> str:
         """Return the selection as a query of the view."""
+        is_of_flag = "true" if self.flag_key is None else f"flag_key = {literal(self.flag_key)}"
         return f"""
             SELECT {", ".join(map(quote_identifier, self.columns))}
             FROM source.records
-            WHERE flag_key = {literal(self.flag_key)} AND kind IN {string_list(self.kinds)}
+            WHERE {is_of_flag} AND kind IN {string_list(self.kinds)}
                 AND dated_at >= make_timestamptz({self.since})
         """  # noqa: S608 - names and texts are escaped
 

@@ -27,7 +27,7 @@ _ENTRY: Final = {"unit_id": pa.string(), "variation": pa.string(), "entered_at":
 
 UNIT_COLUMNS: Final = _ENTRY | DETAILS | PROFILE
 VALUE_COLUMNS: Final = (
-    {"metric": pa.string()} | _ENTRY | dict.fromkeys(["value", "numerator", "denominator"], pa.float64())
+    {"metric": pa.string()} | _ENTRY | dict.fromkeys(["value", "numerator", "denominator", "history"], pa.float64())
 )
 
 LeftOut = dict[Metric | RatioMetric, Sequence[TimeSpan]]
@@ -81,6 +81,8 @@ class _MetricValues:
         columns["value"] = pa.array(values.total / size, pa.float64(), mask=size == 0)
         columns["numerator"] = pa.array(weight * values.total, pa.float64(), mask=has_no_sum)
         columns["denominator"] = pa.array(weight * size, pa.float64(), mask=has_no_sum)
+        history = np.full(len(group), np.nan) if values.history is None else values.history
+        columns["history"] = pa.array(history, pa.float64(), from_pandas=True)
         return pa.table(columns).filter(values.is_due & ~np.isnan(values.total))
 
 

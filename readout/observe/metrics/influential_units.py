@@ -6,7 +6,7 @@ A unit or customer is influential if it has 5% of a variation's units, calls or 
 
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from itertools import groupby
 from typing import Final, Literal, NamedTuple
@@ -14,6 +14,7 @@ from typing import Final, Literal, NamedTuple
 import numpy as np
 
 from contracts.flags import Metric, RatioMetric
+from readout.observe.metrics.bursts import find_burst
 from readout.observe.metrics.large_shares import (
     IdColumn,
     IdKey,
@@ -83,11 +84,17 @@ class InfluenceFinder:
             contributors += [*self._heavy_units(whole, shares), *self._customers(whole, shares)]
 
         groups = self._influential_groups(sampler) if metric.role == "primary" else ()
-        return [*_measure_without(sampler, contributors), *groups]
+        return [*(self._with_burst(each, metric) for each in _measure_without(sampler, contributors)), *groups]
 
     def of_units(self, sampler: MetricSampler) -> list[InfluentialUnit]:
         """Return only the customers with a large share of the units, for a rate in which each unit counts once."""
         return _measure_without(sampler, self._large_customers)
+
+    def _with_burst(self, influential: InfluentialUnit, metric: Metric | RatioMetric) -> InfluentialUnit:
+        is_one_unit = influential.attribute == metric.unit and not influential.more
+        if not is_one_unit or influential.whole != "total" or isinstance(metric, RatioMetric):
+            return influential
+        return replace(influential, burst=find_burst(self.population.reader, self.cohort, metric, influential.value))
 
     def _influential_groups(self, sampler: MetricSampler) -> Iterator[InfluentialUnit]:
         """Yield an attribute's large customers as one group, if they cause most of the effect.

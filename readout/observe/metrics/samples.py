@@ -9,6 +9,7 @@ from typing import Final
 import numpy as np
 
 from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
+from readout.observe.metrics.adjustment import adjust
 from readout.observe.metrics.sums import (
     ALL_ROWS,
     FailureSums,
@@ -60,6 +61,7 @@ class MetricSampler:
     """The observed quantiles that bound the quantiles of the pure routes, if calls ran other routes too."""
     identified: ControlAndCandidate[tuple[int, int]] = ControlAndCandidate((0, 0), (0, 0))  # noqa: RUF009 - immutable
     """See `MetricSample.identified`."""
+    uses_history: bool = False
 
     def pair(self) -> SamplePair:
         """Return the samples of all units."""
@@ -79,7 +81,8 @@ class MetricSampler:
 
     def sums(self, subsets: Sequence[Subset]) -> ControlAndCandidate[list[SampleSums]]:
         """Return for each variation the sums of each subset."""
-        return self.cohort.summarise(sum_subsets, self.values, self._weights, self.quantile, subsets)
+        function = partial(sum_subsets, with_history=self.uses_history)
+        return self.cohort.summarise(function, self.values, self._weights, self.quantile, subsets)
 
     def without(self, spans: Sequence[TimeSpan]) -> MetricSampler:
         """Leave out the units that entered in these spans."""
@@ -104,7 +107,7 @@ class MetricSampler:
             [replace(sample, identified=identified) for sample in variation_samples]
             for variation_samples, identified in zip(samples, self.identified, strict=True)
         )
-        return [*map(ControlAndCandidate, control, candidate, strict=True)]
+        return [*map(_pair_with_adjustment, control, candidate, *sums, strict=True)]
 
     def _sample_at(
         self,
@@ -184,17 +187,31 @@ def estimate(sums: SampleSums, quantile: float | None) -> float | None:
     return stats.value if stats else None
 
 
-def sum_subsets(
+def sum_subsets(  # noqa: PLR0913 - what to sum
     group: UnitGroup,
     read_values: ReadValues,
     read_weights: ReadWeights,
     quantile: float | None,
     subsets: Sequence[Subset],
+    *,
+    with_history: bool = False,
 ) -> list[SampleSums]:
     """Return the sums of each subset of a block's units."""
     values = read_values(group)
     weights = read_weights(group)
-    return [sum_sample(values, weights, subset(group), with_distribution=quantile is not None) for subset in subsets]
+    sum_rows = partial(sum_sample, with_distribution=quantile is not None, with_history=with_history)
+    return [sum_rows(values, weights, subset(group)) for subset in subsets]
+
+
+def _pair_with_adjustment(
+    control: MetricSample, candidate: MetricSample, control_sums: SampleSums, candidate_sums: SampleSums
+) -> SamplePair:
+    """Return a pair of samples, adjusted by their own slope if their units have a history."""
+    if control_sums.history and candidate_sums.history:
+        if adjustments := adjust(control_sums.history, candidate_sums.history):
+            control = replace(control, adjustment=adjustments.control)
+            candidate = replace(candidate, adjustment=adjustments.candidate)
+    return ControlAndCandidate(control, candidate)
 
 
 def _sum_calls_up_to(

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 
 from contracts.metrics.intervals import SummaryStats
+from readout.observe.metrics.adjustment import HistoryMoments
 from readout.observe.metrics.call_values import CallCounter, CallValues
 from sinks.formats.arrays import Booleans, Rows, rows_of, take_rows
 from unit_metrics.cohorts.values import GroupValues
@@ -156,10 +157,13 @@ class SampleSums(NamedTuple):
     """Above 0 if `distribution` has the values of calls."""
     parts: tuple[SampleSums, ...] = ()
     """The numerator and the denominator of a ratio."""
+    history: HistoryMoments | None = None
 
 
 @np.errstate(over="ignore", invalid="ignore")  # the comparison reports values that are too large
-def sum_sample(values: GroupValues, weights: Floats, rows: Rows, *, with_distribution: bool = False) -> SampleSums:
+def sum_sample(
+    values: GroupValues, weights: Floats, rows: Rows, *, with_distribution: bool = False, with_history: bool = False
+) -> SampleSums:
     """Return the sums of a metric for these rows. Quantiles need `with_distribution`."""
     parts = tuple(sum_sample(replace(part, is_due=values.is_due), weights, rows) for part in values.parts)
     weights = take_rows(weights, rows)
@@ -189,6 +193,8 @@ def sum_sample(values: GroupValues, weights: Floats, rows: Rows, *, with_distrib
     totals = take_rows(totals, valued)
     sizes = None if values.size is None else take_rows(values.size, rows, valued)
     sums = sums._replace(values=RatioSums.of(totals, sizes, weights))
+    if with_history:
+        sums = sums._replace(history=HistoryMoments.of(values, weights, rows, valued))
     if not with_distribution:
         return sums
     if values.calls is None:

@@ -68,7 +68,7 @@ def _contracts_since(history: ExperimentHistory, releases: Sequence[ContractRele
 
 def _is_same_metric(metric: Metric, other: Metric) -> bool:
     """Return whether two metrics read the same values, and compare them in the same way."""
-    method_of = attrgetter("kind", "written_aggregate", "window")
+    method_of = attrgetter("kind", "written_aggregate", "window", "history_us", "cap")
     return method_of(metric) == method_of(other) and has_same_definition(metric, other)
 
 

@@ -64,19 +64,22 @@ def measure_paused_share(sampler: MetricSampler, metric: Metric | RatioMetric) -
     The values of single calls and visits are not diluted, since those of the pause are left out.
     """
     history = sampler.cohort.history
-    is_per_visit = metric.quantile or metric.window.counts_later_visits or all(part.per_call for part in metric.parts)
+    is_mean_of_visits = metric.window.counts_later_visits and not metric.is_sum_so_far
+    is_per_visit = metric.quantile or is_mean_of_visits or all(part.per_call for part in metric.parts)
     if is_per_visit or not history.pauses:
         return 0.0
 
     grows = any(aggregate_traits(part.aggregate).grows for part in metric.parts)
-    windows = PausedWindows(metric.window.minimum, history.pauses, history.traffic.running_total, grows)
-    paused, weight = sampler.cohort.summarise_both(_sum_paused_shares, sampler.values, windows)
+    windows = PausedWindows(history.pauses, history.traffic.running_total, grows)
+    paused, weight = sampler.cohort.summarise_both(_sum_paused_shares, sampler.values, metric.window, windows)
     return round(paused / weight, 6) if weight else 0.0
 
 
-def _sum_paused_shares(group: UnitGroup, read_values: ReadValues, windows: PausedWindows) -> tuple[float, float]:
+def _sum_paused_shares(
+    group: UnitGroup, read_values: ReadValues, window: MetricWindow, windows: PausedWindows
+) -> tuple[float, float]:
     is_due = read_values(group).is_due
-    return windows.sum_shares(group.entered_at[is_due], group["requests"][is_due])
+    return windows.sum_shares(group.entered_at[is_due], group.window_lengths(window)[is_due], group["requests"][is_due])
 
 
 def _bound_quantiles(

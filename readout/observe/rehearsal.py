@@ -1,0 +1,96 @@
+"""Measures control's traffic before a test as if it were the test, so that `evidence plan` can size the real one."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from contracts.durations import DAY, Instant
+from contracts.flags import Contract
+from contracts.metrics.intervals import ControlAndCandidate
+from readout.decide.plan import PlanningInputs, ValuesPerUnit
+from readout.observe.metrics.arrivals import ARRIVAL_RATE_WINDOW, units_per_day
+from readout.observe.metrics.samples import MetricSampler
+from readout.observe.metrics.usage import usage_of
+from readout.observed import MetricSample
+from sinks.time_selection import TimeSelection
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.measurement import measure
+from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
+from unit_metrics.cuped.values import read_histories
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
+from unit_metrics.tasks.engine import OpenEngine
+from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.views import read_experiment
+
+
+def rehearse(lake: str | Path, contract: Contract, open_engine: OpenEngine) -> PlanningInputs | None:
+    """Return the figures of control's latest calls under a flag file's metrics; None if it has had no calls."""
+
+    def read(reader: SnapshotReader, history: ExperimentHistory) -> PlanningInputs | None:
+        length = ARRIVAL_RATE_WINDOW + contract.window.minimum
+        recent = TimeSpan(reader.flag.snapshot.time_limits[1] - length - contract.history_us, ALL_TIME.until)
+        with reader.reopen(TimeSelection([recent])) as days:
+            history = ExperimentHistory.read(days, history.calendar, history.contract, recent)
+            calls = history.traffic.extent(history.traffic.is_variation(contract.control or ""))
+            if calls is None:
+                return None
+            # Keep the first half as the units' history, as far as the metric windows leave time for that.
+            for_history = max(calls.length - contract.window.minimum - DAY, 0) // 2
+            start = max(calls.until - length, calls.since + for_history)
+            return _measure_control(days, _as_test(history, start), TimeSpan(start, calls.until))
+
+    return read_experiment(lake, contract.flag_key, read, newer=contract, open_engine=open_engine)
+
+
+def _as_test(history: ExperimentHistory, start: Instant) -> ExperimentHistory:
+    """Return the history of an A/B test that began at a time, whichever experiment its calls were read under."""
+    key = history.contract.experiment_key
+    versions = [
+        version._replace(contract=replace(version.contract, experiment_key=key)) for version in history.versions
+    ]
+    return replace(history, versions=versions, contract=replace(history.contract, states=(("ab", start),)))
+
+
+def _measure_control(reader: SnapshotReader, history: ExperimentHistory, test: TimeSpan) -> PlanningInputs:
+    contract = history.contract
+    control = contract.control or ""
+    histories = read_histories(reader, contract, test.since)
+    population = ExperimentPopulation(reader, history, "ab", control, is_phase_only=True, histories=histories)
+
+    def cohort_of(unit: str | None) -> Cohort:
+        """Return control against itself."""
+        units = population.entries(0, unit).units(control, PHASE_SCOPE)
+        names = ControlAndCandidate(control, control)
+        return Cohort(history, population.horizon, names, ControlAndCandidate(units, units))
+
+    cohorts = {unit: cohort_of(unit) for unit in {None, *(metric.unit for metric in contract.all_metrics)}}
+    samples: dict[str, MetricSample] = {}
+    for metric in contract.all_metrics:
+        cohort = cohorts[metric.unit]
+        sampler = MetricSampler(cohort, measure(cohort, metric).values, metric.quantile, uses_history=True)
+        samples[metric.name] = sampler.pair().control
+
+    units = cohorts[None].units.control
+    calls = history.traffic.calls * test.contains(history.traffic.last)
+    share_of_traffic = calls[history.traffic.is_variation(control)].sum() / max(calls.sum(), 1)
+    return PlanningInputs(
+        summaries={name: sample.adjusted for name, sample in samples.items() if sample.adjusted},
+        units={},
+        units_a_day=float(units_per_day(units, test) / (share_of_traffic or 1)) or None,
+        yields=_yields(contract, samples, cohorts),
+        usage={metric.name: usage_of(cohorts[metric.unit], metric) for metric in contract.all_metrics},
+        with_history=[name for name, sample in samples.items() if sample.adjustment],
+        rehearsed_days=test.length / DAY,
+    )
+
+
+def _yields(
+    contract: Contract, samples: Mapping[str, MetricSample], cohorts: Mapping[str | None, Cohort]
+) -> dict[str, ValuesPerUnit]:
+    assigned = max(len(cohorts[None].units.control), 1)
+    per_unit = {
+        metric.name: samples[metric.name].value_share * len(cohorts[metric.unit].units.control) / assigned
+        for metric in contract.all_metrics
+    }
+    return {name: ValuesPerUnit(values, values) for name, values in per_unit.items()}

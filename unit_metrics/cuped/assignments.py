@@ -1,0 +1,80 @@
+"""Reads which variations of any flag the units have had, so that a readout can tell whether its split is its own."""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
+from itertools import accumulate
+from typing import Final
+
+import numpy as np
+
+from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
+from sinks.formats.file_index import flag_tag
+from sinks.snapshot import LakeSnapshot, known_flag_keys, only_partitions
+from unit_metrics.cuped.period import list_all_flags, reader_of
+from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.lake.hashing import hash_ids
+from unit_metrics.lake.record_selection import RecordSelection
+from unit_metrics.lake.records import LakeRecords
+from unit_metrics.tasks.reader import SnapshotReader
+
+Assignments = Mapping[str, Mapping[str, Integers]]
+"""For each flag that has had several variations: the ascending hashes of the units that have had each of them."""
+
+_ROWS_WITHOUT_SAMPLING: Final = 20_000_000
+"""Beyond these rows, only a share of the units is kept, so that their hashes take at most 160 MB."""
+
+_SAMPLED_ROWS: Final = 300_000
+"""Flags that split alike show that in a few hundred units, so a readout need not read all traffic of other flags."""
+
+_EXPOSURES: Final = RecordSelection(None, ["exposure"], ["flag_key", "variation", "unit_id", "event_time"])
+
+
+def read_assignments(reader: SnapshotReader, span: TimeSpan) -> Assignments:
+    """Return the variations of all flags in a span."""
+    return _read(reader, list_all_flags(reader, span), span)
+
+
+def sample_other_flags(reader: SnapshotReader, flag_key: str, span: TimeSpan) -> Assignments:
+    """Return the variations of other flags in a span, from the newest files of as few partitions as possible."""
+    others = known_flag_keys(reader.flag.snapshot.manifests) - {flag_key}
+    if not others:
+        return {}
+    snapshot = list_all_flags(reader, span).with_files_of(others)
+    files = [file for file in snapshot.files if file.table != "unit_events" and file.flag_tags != flag_tag(flag_key)]
+    snapshot = replace(snapshot, files=files)
+    partition_count = len(snapshot.manifests) * _SAMPLED_ROWS // max(snapshot.rows, 1) + 1
+    if partition_count < len(snapshot.manifests):
+        snapshot = _newest_files(only_partitions(snapshot, range(partition_count)))
+    return {flag: units for flag, units in _read(reader, snapshot, span).items() if flag != flag_key}
+
+
+def _newest_files(snapshot: LakeSnapshot) -> LakeSnapshot:
+    files = sorted(snapshot.files, key=lambda file: (file.max_event_time or 0, file.name), reverse=True)
+    newer_rows = accumulate((file.rows for file in files), initial=0)
+    return replace(
+        snapshot, files=[file for file, rows in zip(files, newer_rows, strict=False) if rows < _SAMPLED_ROWS]
+    )
+
+
+def _read(reader: SnapshotReader, snapshot: LakeSnapshot, span: TimeSpan) -> Assignments:
+    if not snapshot.rows:
+        return {}
+    read_part = partial(_read_part, span, snapshot.rows // _ROWS_WITHOUT_SAMPLING + 1)
+    by_flag = defaultdict[str, dict[str, Integers]](dict)
+    for part in reader_of(reader, snapshot, span.since).stream(read_part):
+        for (flag, variation), units in part.items():
+            by_flag[flag][variation] = np.union1d(by_flag[flag].get(variation, units), units)
+    return {flag: variations for flag, variations in by_flag.items() if len(variations) > 1}
+
+
+def _read_part(span: TimeSpan, divisor: int, records: LakeRecords) -> dict[tuple[str, str], Integers]:
+    batches = defaultdict[tuple[str, str], list[Integers]](list)
+    for _, rows in records.read(_EXPOSURES):
+        units = hash_ids(rows["unit_id"]).view(np.int64)
+        is_kept = span.contains(to_microseconds(rows["event_time"])) & (units % divisor == 0)
+        names = DictionaryColumn.encode(rows["flag_key"]).zip_with(DictionaryColumn.encode(rows["variation"]))
+        for code in np.unique(names.codes[is_kept]).tolist():
+            batches[names.values[code]].append(np.unique(units[is_kept & (names.codes == code)]))
+    return {name: np.unique(np.concatenate(units)) for name, units in batches.items()}

@@ -1,0 +1,36 @@
+"""Selects the time before a release, and the files of all flags from such a time."""
+
+from dataclasses import replace
+
+from contracts.durations import Instant
+from contracts.flags import ALLOWED_EARLINESS
+from sinks.snapshot import LakeSnapshot, group_partitions, snapshot_of_all_flags
+from sinks.storage import open_storage
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.tasks.reader import ROWS_PER_PART, LakePart, SnapshotReader
+
+
+def end_of_history(history: ExperimentHistory) -> Instant | None:
+    """Return when the release's first stage began; without states, its first call. None if there is neither.
+
+    Each unit's own entry would be too late, since a canary may have changed what the unit did before that.
+    """
+    if history.contract.states:
+        first = next(iter(history.spans_of_states(["internal", "canary", "ab"])), None)
+    else:
+        first = history.traffic.extent(history.is_since_start)
+    return first.since - ALLOWED_EARLINESS if first else None
+
+
+def list_all_flags(reader: SnapshotReader, span: TimeSpan) -> LakeSnapshot:
+    """Return the files of any flag, or of none, that may have valid events of a span."""
+    return snapshot_of_all_flags(open_storage(reader.flag.location), reader.flag.snapshot, span)
+
+
+def reader_of(reader: SnapshotReader, snapshot: LakeSnapshot, since: Instant) -> SnapshotReader:
+    """Return a reader whose tasks read the records of a snapshot from `list_all_flags`."""
+    whole = LakePart(reader.flag.location, snapshot, since=since).select(snapshot.selection)
+    has_same_partitions = snapshot.generation == 1
+    parts = group_partitions(whole.snapshot, ROWS_PER_PART) if has_same_partitions else [whole.snapshot]
+    return replace(reader, whole=whole, parts=[replace(whole, snapshot=part) for part in parts])

@@ -1,0 +1,206 @@
+"""Measures each unit's metrics in the days before a release: its *history*, by which CUPED adjusts a comparison.
+
+An event counts under any flag, or without one, and its copies and corrections are as in a test. A request without a
+variation counts as a call outcome. Steps and bills count as single events.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.durations import Instant
+from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
+from contracts.flags import Contract, Metric
+from contracts.metrics.aggregates import aggregate_traits
+from contracts.metrics.unit_options import IMPORTED_HISTORY_SUFFIX
+from sinks.formats.arrays import is_run_start, to_microseconds
+from sinks.snapshot import known_flag_keys
+from sinks.sql_text import literal, quote_identifier, string_list
+from unit_metrics.cuped.period import list_all_flags, reader_of
+from unit_metrics.entries.chunks import CALLS_PER_CHUNK, estimate_bytes, mark_duplicates
+from unit_metrics.entries.passes import ChunkPasses
+from unit_metrics.entries.reading_rows import ReadingConverter
+from unit_metrics.entries.unit_histories import UnitHistories, UnitHistory
+from unit_metrics.entries.unit_slice import UnitSlice
+from unit_metrics.kernel.aggregating import aggregate_groups, aggregate_sql
+from unit_metrics.kernel.arrays import hash_rows, min_by_group
+from unit_metrics.kernel.event_readings import NamedEvents
+from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.lake.batches import filter_batch
+from unit_metrics.lake.metrics import MetricColumn, MetricGroup
+from unit_metrics.lake.records import LakeRecords
+from unit_metrics.lake.warehouse_views import relation_name
+from unit_metrics.tasks.reader import SnapshotReader
+
+_NO_CALLS: Final = pa.schema({"unit": pa.uint64()})
+
+_WITHOUT_FLAG: Final = """
+    SELECT {columns}
+    FROM (
+        SELECT * REPLACE (
+            CASE
+                WHEN event = {unassigned} THEN {call_event}
+                WHEN event IN {imported} THEN left(event, -{suffix_length})
+                ELSE event
+            END AS event
+        ), NULL::VARCHAR AS flag_key, NULL::VARCHAR AS variation
+        FROM source.unit_records
+    )
+    WHERE coalesce(guardrail, event) IN {names} AND NOT starts_with(unit_id, {anonymous})
+"""
+
+_OF_TABLE: Final = """
+    SELECT hash(unit_id) AS unit, {aggregate} AS value
+    FROM (
+        SELECT unit_id, event_time, {reading} AS reading, hash(unit_id, event_time, value) AS checksum
+        FROM {relation}
+        WHERE isfinite(value) AND epoch_us(event_time) >= {since} AND epoch_us(event_time) < {until}
+    )
+    GROUP BY unit_id
+"""
+
+
+def span_of_history(contract: Contract, until: Instant) -> TimeSpan:
+    """Return the span that has the histories of all metrics; it is empty if no metric has any."""
+    return TimeSpan(until - contract.history_us, until)
+
+
+def read_histories(reader: SnapshotReader, contract: Contract, until: Instant) -> UnitHistories:
+    """Return the histories that end at a time."""
+    metrics = [metric for metric in contract.plain_metrics if metric.history_us]
+    parts = []
+    if of_tables := [metric for metric in metrics if metric.table]:
+        parts += reader.undivided.map(partial(_read_tables, of_tables, until))
+
+    if of_events := [metric for metric in metrics if not metric.table]:
+        span = span_of_history(contract, until)
+        snapshot = list_all_flags(reader, span)
+        if snapshot.rows:
+            task = _HistoryTask(contract, of_events, span, sorted(known_flag_keys(snapshot.manifests)))
+            parts += [
+                part
+                for chunks in reader_of(reader, snapshot, span.since).map(task, "Reading history")
+                for part in chunks
+            ]
+
+    names = dict.fromkeys(name for part in parts for name, history in part.items() if len(history.units))
+    return {name: UnitHistory.combine(part[name] for part in parts if name in part) for name in names}
+
+
+@dataclass(frozen=True)
+class _HistoryTask:
+    """Returns the histories of each chunk of units, when it is called with the records of a part."""
+
+    contract: Contract
+    metrics: Sequence[Metric]
+    span: TimeSpan
+    flags: Sequence[str]
+
+    def __call__(self, records: LakeRecords) -> list[UnitHistories]:
+        count = records.snapshot.rows // (2 * CALLS_PER_CHUNK) + 1
+        schema = self._converter.schema
+        passes = ChunkPasses(_NO_CALLS, schema, partial(self._read_rows, records), self._measure)
+        units = UnitSlice(0, 1, chunk_count=count, chunks=range(count))
+        with closing(passes.run(units, estimate_bytes(schema, 2 * CALLS_PER_CHUNK))) as chunks:
+            return [*map(self._as_histories, chunks)]
+
+    @cached_property
+    def _converter(self) -> ReadingConverter:
+        """Its column `named` tells the flags apart, in place of the variations."""
+        columns = [
+            MetricColumn(f"m{number}", metric.name, metric, None, is_by_unit=True)
+            for number, metric in enumerate(self.metrics)
+        ]
+        source = MetricGroup("history", None, None, columns)
+        return ReadingConverter(self.contract, [source], self.flags, offline=(), events_since=0)
+
+    def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
+        selection = self._converter.selection
+        selection = replace(selection, flag_key=None, columns=[*selection.columns, "flag_key"])
+        for _, rows in records.read(selection):
+            yield from self._convert(rows, units)
+        if records.has_files("unit_events"):
+            for rows in records.query(self._query_without_flag(selection.columns)):
+                yield from self._convert(rows, units)
+
+    def _query_without_flag(self, columns: Sequence[str]) -> str:
+        names = sorted({metric.event for metric in self.metrics})
+        return _WITHOUT_FLAG.format(
+            columns=", ".join(map(quote_identifier, columns)),
+            unassigned=literal(UNASSIGNED_EVENT),
+            call_event=literal(UNASSIGNED_EVENT if UNASSIGNED_EVENT in names else self.contract.call_event),
+            imported=string_list([name + IMPORTED_HISTORY_SUFFIX for name in names]),
+            suffix_length=len(IMPORTED_HISTORY_SUFFIX),
+            names=string_list(names),
+            anonymous=literal(ANONYMOUS_UNIT_PREFIX),
+        )
+
+    def _convert(self, rows: pa.RecordBatch, units: UnitSlice) -> Iterator[pa.RecordBatch]:
+        """Yield the readings of the events that a metric reads. A later correction may be the candidate's doing."""
+        events = NamedEvents(rows)
+        is_read = np.logical_or.reduce([events.is_read_by(metric) for metric in self.metrics])
+        rows = filter_batch(rows, is_read & self.span.contains(to_microseconds(rows["event_time"])))
+        if len(rows):
+            rows = rows.set_column(rows.column_names.index("variation"), "variation", rows["flag_key"])
+            yield self._converter.convert_events(rows, units)
+
+    def _measure(self, _: pa.Table, all_readings: pa.Table) -> pa.Table:
+        """Return a row for each unit, with NaN for each metric without readings."""
+        columns = self._converter.sources[0].columns
+        readings = self._converter.correct(all_readings, self.span.length).rows
+        readings = readings.filter(~mark_duplicates(readings, self.span.length))
+        readings = _under_one_flag(readings, [column.name for column in columns])
+
+        unit, time, checksum = (readings[name].to_numpy() for name in ("unit", "time", "checksum"))
+        order = np.lexsort((checksum, time, unit))
+        is_first = is_run_start(unit[order])
+        group = np.cumsum(is_first) - 1
+
+        measured = {"unit": unit[order][is_first]}
+        for column in columns:
+            values = readings[column.name].to_numpy()[order]
+            is_counted = np.isfinite(values) & (time[order] >= self.span.until - column.metric.history_us)
+            sizes = np.bincount(group[is_counted], minlength=len(measured["unit"]))
+            measured[column.name] = aggregate_groups(column.metric, values[is_counted], group[is_counted], sizes)
+        return pa.table(measured)
+
+    def _as_histories(self, measured: pa.Table) -> UnitHistories:
+        return {column.title: _as_history(measured, column.name) for column in self._converter.sources[0].columns}
+
+
+def _under_one_flag(readings: pa.Table, columns: Sequence[str]) -> pa.Table:
+    """Keep one flag's copy of the readings that have the same unit, time and values under several flags."""
+    flag = readings["named"].to_numpy().astype(np.int64)
+    if not len(flag) or flag.min() == flag.max():
+        return readings
+    values = (np.nan_to_num(readings[name].to_numpy(), nan=np.inf) for name in columns)
+    distinct, event = np.unique(
+        hash_rows(readings["unit"].to_numpy(), readings["time"].to_numpy(), *values), return_inverse=True
+    )
+    return readings.filter(flag == min_by_group(flag, event, len(distinct))[event])
+
+
+def _read_tables(metrics: Sequence[Metric], until: Instant, records: LakeRecords) -> UnitHistories:
+    histories = {}
+    for metric in metrics:
+        is_counted = metric.field and aggregate_traits(metric.aggregate).counts_events
+        query = _OF_TABLE.format(
+            aggregate=aggregate_sql(metric, "reading"),
+            reading="1::DOUBLE" if is_counted else "value",
+            relation=relation_name(metric),
+            since=until - metric.history_us,
+            until=until,
+        )
+        histories[metric.name] = _as_history(records.connection.sql(query).to_arrow_table(), "value")
+    return histories
+
+
+def _as_history(rows: pa.Table, column: str) -> UnitHistory:
+    values = rows[column].to_numpy()
+    is_known = np.isfinite(values)
+    return UnitHistory(rows["unit"].to_numpy().view(np.int64)[is_known], values[is_known])
