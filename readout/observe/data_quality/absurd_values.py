@@ -33,7 +33,7 @@ def without_figures(overall: SamplePair, readers: Sequence[ReadValues], finder: 
         unit = finder.look_up_id(finder.cohort.query.unit, hashes[0])
         others = f" and {len(hashes) - 1:,} more" if len(hashes) > 1 else ""
         problem = f"the values of the unit {unit!r}{others} are too large to compare"
-    coverage = SourceCoverage(problem=f"{problem}; correct them, or run evidence forget")
+    coverage = SourceCoverage(problem=f"{problem}; run evidence correct or evidence forget")
     return MetricStats(ControlAndCandidate(*map(_only_counts, overall)), coverage=coverage)
 
 
