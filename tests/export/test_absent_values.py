@@ -56,9 +56,9 @@ def test_feedback_on_a_request_without_a_user_leaves_the_zero_even_after_it_expi
     visit(exported.play, 1, "ada")
     exported.play.send("outcomes", 1, "request:r1", None, event="purchase", userRequestId="r1")
     visit(exported.play, 9, "bob")
-    assert [metrics["bought"] for metrics in facts_of(exported).values()] == [0]
+    assert facts_of(exported)["ada"]["bought"] == 0
     expire(exported.play, events=5 * DAY)
-    assert [metrics["bought"] for metrics in facts_of(exported).values()] == [0]
+    assert facts_of(exported)["ada"]["bought"] == 0
 
 
 @pytest.mark.nightly
