@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from evidence_client import Assignment, Evidence, Kind, Loss, MemoryPublisher, Run
-from evidence_client.events import MAX_VALUE_BYTES
+from evidence_client.events import FIELDS, MAX_VALUE_BYTES
 from pipeline.validate.decoder import BatchDecoder
 from tests.support.client.assignments import RAN, assigned
 from tests.support.pipeline.records import BOOK, NOON, a_record
@@ -197,7 +197,9 @@ def test_five_thousand_random_calls_never_raise_or_produce_invalid_events() -> N
                 evidence.guardrail(assignment, some("g"), some(1), severity=some("info"), confirmed=some(None), **when)
     assert {refusal[0] for refusal in refusals(published)} <= {"unknown_variation"}
     counts = evidence.counts()
-    assert counts.recorded + sum(counts.skipped.values()) - counts.skipped["odd_value"] == 5_000
+    skipped = sum(counts.skipped.values()) - counts.skipped["odd_value"]
+    unassigned = sum(outcome["event"] == "ai_unassigned_request" for outcome in published.outcomes)
+    assert counts.recorded + skipped - unassigned == 5_000  # such a run also counts as `no_assignment`
     assert counts.acknowledged > 1_500
     assert counts.dropped["invalid"] > 1_500
     assert set(counts.dropped) == {"invalid"}
@@ -209,7 +211,7 @@ def test_five_thousand_random_calls_never_raise_or_produce_invalid_events() -> N
     st.dictionaries(st.text(min_size=1, max_size=256), st.text(), max_size=3),
     st.lists(st.text(min_size=1, max_size=256), max_size=3),
     st.dictionaries(
-        st.text(min_size=1, max_size=256),
+        st.text(min_size=1, max_size=256).filter(lambda name: name not in FIELDS),
         st.one_of(st.booleans(), st.integers(-(10**300), 10**300), st.floats(allow_nan=False, allow_infinity=False)),
         max_size=5,
     ),
