@@ -46,7 +46,7 @@ def test_the_confidence_levels_are_named():
     [
         ({}, "at 99.33% confidence"),
         ({"missing_data_bias": 0.05}, "at 99.33% confidence, in the worst case for its missing values"),
-        ({"cause": "dominant"}, "without the dominant unit or customer"),
+        ({"second_reading": "without the dominant unit or customer"}, "without the dominant unit or customer"),
     ],
 )
 def test_an_interval_of_gains_that_is_only_as_good_is_explained(figures, condition):
