@@ -20,6 +20,7 @@ from operations.importing.choices import (
     ImportQuestion,
     MetricChoice,
     combine_answers,
+    parse_before,
     parse_condition,
 )
 from operations.importing.job import ImportDialogue, ImportJob, ImportRequest, ImportResult
@@ -83,6 +84,13 @@ def import_files(  # noqa: PLR0913 - the options of the command
             "COLUMN[:GOAL]",
         ),
     ] = None,
+    before: Annotated[
+        list[str] | None,
+        _data_option(
+            "A column with each unit's value of a metric before the test, which narrows its interval. Can be repeated.",
+            "METRIC=COLUMN",
+        ),
+    ] = None,
     attribute: Annotated[list[str] | None, _data_option("An attribute for segments. Can be repeated.")] = None,
     ignore: Annotated[list[str] | None, _data_option("A column to ignore. Can be repeated.")] = None,
     where: Annotated[
@@ -117,6 +125,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
         attributes=tuple(attribute or ()),
         ignored=tuple(ignore or ()),
         where=tuple(map(parse_condition, where or ())),
+        before=tuple(map(parse_before, before or ())),
         dates=dates,
         single_look=single_look,
         source=None if source is None else str(source.absolute()),

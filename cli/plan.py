@@ -194,9 +194,8 @@ def _render(result: SampleSizePlan, contract: Contract, figures: PlanningInputs)
 def _describe_inputs(result: SampleSizePlan, figures: PlanningInputs) -> list[str]:
     from readout.format import join_names, plain  # noqa: PLC0415 - loads NumPy
 
-    lines = [
-        f"The test's split is taken to be {join_names(f'{share(part)} {name}' for name, part in result.shares.items())}."
-    ]
+    split = join_names(f"{share(part)} {name}" for name, part in result.shares.items())
+    lines = [f"The test's split is taken to be {split}."]
     if figures.rehearsed_days is not None:
         lines.append(f"The figures are from the last {duration(figures.rehearsed_days * DAY)} of control's traffic.")
     if figures.with_history:

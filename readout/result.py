@@ -317,7 +317,7 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     missing_data_bias: float | None = None
     """By how much missing values could flatter the candidate, in the metric's unit; null if there is no limit."""
     cuped_width: float | None = None
-    """The interval's width as a share of the plain interval's; null if the units' history does not adjust the change."""
+    """The interval's width as a share of the plain interval's; null if CUPED does not adjust the change."""
     elapsed: float | None = None
     """For a sum with a `minimumWindow`: the share of its window that has passed for the average unit."""
     cap: float | None = None

@@ -71,6 +71,8 @@ class ImportChoices:
     ignored: tuple[str, ...] = ()
     where: tuple[tuple[str, str], ...] = ()
     """The (column, value) pairs of --where. Values of one column are alternatives. A `!` after the column negates."""
+    before: tuple[tuple[str, str], ...] = ()
+    """The (metric, column) pairs of --before. The column has each unit's value before the test."""
     dates: DateOrder | None = None
     source: str | None = None
     """A source file that maps the rows to events. It replaces all options about columns."""
@@ -91,7 +93,7 @@ class ImportChoices:
     def required_columns(self) -> list[str]:
         """Return the columns that a table must have."""
         named = [*self.columns.values(), *self.attributes, *(condition.field for condition in self.conditions())]
-        return named + [metric.column for metric in self.metrics]
+        return named + [metric.column for metric in self.metrics] + [column for _, column in self.before]
 
     def arguments(self) -> Iterator[str]:
         """Yield the options as they are typed."""
@@ -100,6 +102,7 @@ class ImportChoices:
         options += [("attribute", title) for title in self.attributes]
         options += [("ignore", title) for title in self.ignored]
         options += [("where", f"{column}={value}") for column, value in self.where]
+        options += [("before", f"{metric}={column}") for metric, column in self.before]
         for name, value in (*options, ("dates", self.dates), ("source", self.source)):
             if value is not None:
                 yield from (f"--{name}", value)
@@ -123,7 +126,7 @@ class ImportChoices:
         # With any --metric option, only the named columns become metrics. So the metrics that were detected
         # automatically then need a --metric option too.
         named_metrics = metrics.values() if change.metrics or self.metrics else ()
-        non_metric_columns = {*change.ignored, *change.columns.values()}
+        non_metric_columns = {*change.ignored, *change.columns.values(), *(column for _, column in change.before)}
         remaining_metrics = tuple(metric for metric in named_metrics if metric.column not in non_metric_columns)
         return replace(
             self,
@@ -134,6 +137,7 @@ class ImportChoices:
             attributes=self.attributes + change.attributes,
             ignored=self.ignored + change.ignored,
             where=self.where + change.where,
+            before=self.before + change.before,
         )
 
 
@@ -176,6 +180,14 @@ def combine_answers(answers: Sequence[ImportAnswer]) -> ImportAnswer:
     """Merge answers that each name a metric into one answer. The named metrics come before the assumed metrics."""
     named = tuple(metric for answer in answers for metric in answer.change.metrics)
     return ImportAnswer(ImportChoices(metrics=named), [*named, *answers[0].assumed_metrics])
+
+
+def parse_before(text: str) -> tuple[str, str]:
+    """Split `METRIC=COLUMN` into its two parts. Raises SettingsError if a part is missing."""
+    metric, _, column = text.partition("=")
+    if not metric or not column:
+        raise SettingsError(f"--before {text} needs a metric and a column; write it as --before revenue=revenue_before")
+    return metric, column
 
 
 def parse_condition(text: str) -> tuple[str, str]:

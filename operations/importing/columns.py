@@ -45,6 +45,8 @@ class TableLayout:
     ignored: Collection[SheetColumn]
     """The columns that the user has told the import to ignore."""
     questions: Sequence[ImportQuestion]
+    histories: Mapping[str, ParsedColumn]
+    """The columns of --before, by the name of their metric."""
 
     def value(self, role: ColumnRole, otherwise: str = "NULL") -> str:
         """Return the SQL for the value of a role's column, or `otherwise` if the table has no such column."""
@@ -80,6 +82,8 @@ def find_layout(
     sheet = filter_rows(sheet, choices.conditions())
     ignored = {column for column in sheet.columns if snake_case(column.title) in map(snake_case, choices.ignored)}
     ignored.update(sheet.column(condition.field) for condition in choices.conditions())
+    histories = {metric: read_number(sheet, title) for metric, title in choices.before}
+    ignored.update(parsed.column for parsed in histories.values())
     reserved = ignored | {sheet.column(metric.column) for metric in choices.metrics}
     columns = {role: sheet.column(title) for role, title in choices.columns.items()}
 
@@ -109,7 +113,7 @@ def find_layout(
     roles = {role: _read_role(sheet, column, role, choices) for role, column in columns.items()}
     others = [column for column in sheet.columns if column not in ignored and column not in columns.values()]
     numbers = dict(_numeric_columns(sheet, others, choices.metrics, fields))
-    return TableLayout(sheet, roles, numbers, ignored, questions)
+    return TableLayout(sheet, roles, numbers, ignored, questions, histories)
 
 
 def read_number(sheet: DataSheet, title: str) -> ParsedColumn:

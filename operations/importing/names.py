@@ -4,7 +4,7 @@ The user is asked about every name that is not listed here, so these lists only 
 """
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from contracts.flag_files.fields import Goal
@@ -85,6 +85,9 @@ _DEFAULTS_BY_NAME: Final[Mapping[str, MetricDefaults]] = {
 }
 _PREFIXES: Final = "((is|was|total|estimated|user|response|answer|end_to_end|e2e)_)*"
 _SUFFIXES: Final = r"(_(in_)?(usd|eur|cents|ms|s|sec|seconds|\d+d?))*"
+_EARLIER: Final = (
+    r"(?:before|pre|prior|prev|previous|past|baseline|history|covariate)(?:_(?:test|period|experiment|\d+d))?"
+)
 _PER: Final = "(?P<per>_per_(unit|user|session|conversation|ticket|call|request))?"
 
 
@@ -106,6 +109,12 @@ def call_columns(titles: Collection[str]) -> dict[str, str]:
         for field, pattern in CALL_COLUMNS.items()
     }
     return {field: columns[0] for field, columns in matches.items() if len(columns) == 1}
+
+
+def measured_before(title: str, titles: Iterable[str]) -> str | None:
+    """Return the other column whose earlier values a column may have: `revenue` for `pre_revenue`."""
+    match = re.fullmatch(f"(?:{_EARLIER})_(.+)|(.+?)_(?:{_EARLIER})", leaf_name(title))
+    return next((other for other in titles if match and leaf_name(other) == (match[1] or match[2])), None)
 
 
 def looks_like_metric(title: str) -> bool:

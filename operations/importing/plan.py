@@ -165,6 +165,8 @@ def _unused_column_questions(
             continue
         text = f"The column {cite(column.title)} is not used, but differs between the variations: {difference}."
         answers = [ImportAnswer(ImportChoices(ignored=(column.title,)))]
+        if later := names.measured_before(column.title, table.metric_columns):
+            answers.insert(0, ImportAnswer(ImportChoices(before=((later, column.title),))))
         if metrics is None:
             text += f" To use it, add a metric to {table.contract.file}."
         else:

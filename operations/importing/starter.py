@@ -18,7 +18,7 @@ from contracts.text.one_line import safe_text, shorten
 from contracts.wire.limits import MAX_MESSAGE_LENGTH, MAX_QUOTED_LENGTH
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, MetricChoice, UnitAggregate
 from operations.importing.columns import MAX_VARIATIONS
-from operations.importing.names import control_of, metric_defaults, snake_case
+from operations.importing.names import control_of, measured_before, metric_defaults, snake_case
 from operations.new_flag_file import format_flag_file, quality_rule, save_flag_file
 from unit_metrics.files.text import cite
 
@@ -278,6 +278,8 @@ def _goal_question(metric: _Metric, options: Sequence[MetricChoice], *, may_igno
     value = metric.choice.value
     goals: Sequence[Goal] = ("increase", "decrease") if value else ("decrease", "increase")
     changes = [ImportChoices(metrics=(MetricChoice(column, goal, value=value),)) for goal in goals]
+    if later := measured_before(column, (option.column for option in options)):
+        changes.insert(0, ImportChoices(before=((later, column),)))
     if may_ignore:
         changes.append(ImportChoices(ignored=(column,)))
     figures = f" It differs: {metric.difference}." if metric.difference else ""

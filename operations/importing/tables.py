@@ -5,13 +5,16 @@ SQL parses the cells and builds the events, which is several times faster than m
 # ruff: noqa: S608 - SQL is composed of our own names, and texts that `literal` escaped
 
 import json
+import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
-from contracts.durations import Instant
+from contracts.durations import DAY, Instant
+from contracts.errors import SettingsError
 from contracts.flags import Contract, Metric, unit_kind
+from contracts.metrics.unit_options import IMPORTED_HISTORY_SUFFIX
 from contracts.text.one_line import shorten
 from contracts.times import format_time, parse_time
 from contracts.wire.columns import Kind
@@ -19,7 +22,7 @@ from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from contracts.wire.spellings import call_field
 from operations.importing.choices import ColumnRole
 from operations.importing.columns import TableLayout
-from operations.importing.names import NO_FAILURE, call_columns, snake_case
+from operations.importing.names import NO_FAILURE, call_columns, measured_before, snake_case
 from operations.importing.spool import EventSpool, SkippedRow
 from operations.importing.variations import no_variation_error, variation_sql
 from operations.source_files.fields import ATTRIBUTE_PREFIX
@@ -103,6 +106,10 @@ class TableImport:
         without_column = [metric.name for metric in self.contract.outcome_metrics if self._column_of(metric) is None]
         if without_column:
             yield f"  no column for the metrics: {', '.join(without_column)}"
+        for title in [*self.layout.numbers]:
+            if later := measured_before(title, self.metric_columns):
+                option = shlex.join(["--before", f"{later}={title}"])
+                yield f"  if {title} is from before the test, {option} narrows the interval"
         if "request" in roles and not any(metric.step_rule for metric in self.contract.outcome_metrics):
             yield "  metrics read each row; to get the cost and latency of whole requests, run evidence init first"
 
@@ -121,6 +128,8 @@ class TableImport:
         for event, fields in self._outcome_fields().items():
             has_outcome = self._has_outcome_sql(event, fields)
             spool.add_query(self._events_query("outcome", event, fields | self._condition_fields(event), has_outcome))
+        for number, name in enumerate(self.layout.histories):
+            spool.add_query(self._history_query(self._metric_with_history(name), f"h{number}"))
         self.layout.sheet.connection.execute("DROP TABLE parsed")
 
     @property
@@ -142,6 +151,18 @@ class TableImport:
         names = {snake_case(name): name for name in self.layout.numbers}
         by_name = names.get(snake_case(metric.field or metric.event)) or names.get(snake_case(metric.name))
         return by_name or self._call_columns.get(call_field(metric.field) or "")
+
+    def _metric_with_history(self, name: str) -> Metric:
+        """Return the metric that --before names, by its own name or by its column. Raises SettingsError."""
+        for metric in self.contract.outcome_metrics:
+            is_named = snake_case(name) in {snake_case(metric.name), snake_case(self._column_of(metric) or "")}
+            is_one_value = metric.field and metric.aggregate != "count" and not (metric.where or metric.unit)
+            if is_named and is_one_value and metric.history_us:
+                return metric
+        raise SettingsError(
+            f"--before {cite(name)} is no metric of {self.contract.flag_key} that can have a history; name a sum, mean "
+            "or proportion of a column, without where, unit or cuped: false"
+        )
 
     def _skip_rows(self, skip: Skip) -> Iterator[str]:
         """Pass each row with a bad unit, time or variation to `skip`, and yield SQL conditions for the good rows."""
@@ -179,8 +200,8 @@ class TableImport:
 
     def _report_bad_cells(self, is_good: str, lose_cell: BadRowHandler) -> None:
         """Pass each unparsable value of a metric's column to `lose_cell`. `is_good` selects the imported rows."""
-        for name in sorted(self.metric_columns):
-            parsed = self.layout.numbers[name].parsed
+        numbers = (self.layout.numbers[name].parsed for name in sorted(self.metric_columns))
+        for parsed in (*numbers, *self.layout.histories.values()):
             if not parsed.misfits:
                 continue
             cell = parsed.column.cell
@@ -192,8 +213,8 @@ class TableImport:
     def _parse_rows(self, is_good: str) -> None:
         """Create the table `parsed`, with the typed values and an ID for each row that meets `is_good`.
 
-        Its attributes are in the columns a0, a1, …, and its numbers in n0, n1, …. A row's ID is a hash of its values,
-        plus a counter that distinguishes identical rows of a file.
+        Its attributes are in the columns a0, a1, …, and its numbers in n0, n1, …, and its histories in h0, h1, ….
+        A row's ID is a hash of its values, plus a counter that distinguishes identical rows of a file.
         """
         layout = self.layout
         failed = f"coalesce(NOT regexp_full_match(lower({layout.value('failed')}), '{NO_FAILURE}'), false)"
@@ -206,6 +227,7 @@ class TableImport:
             f"{failed} AS failed",
             f"{layout.value('request')}::VARCHAR AS request",
             *(f"{column.text} AS a{index}" for index, column in enumerate(self.attribute_columns.values())),
+            *(f"{parsed.value} AS h{index}" for index, parsed in enumerate(layout.histories.values())),
         ]
         content = ["unit", "named", "time"]
         for name, cell in self._number_columns.items():
@@ -300,6 +322,21 @@ class TableImport:
         if "request" in self.layout.roles:  # in the relay's form, which pairs each outcome with its step
             return f"row_id || {literal('#' + event)}"
         return f"row_id || '-' || left(md5({literal(event)}), 8)"
+
+    def _history_query(self, metric: Metric, cell: str) -> str:
+        """Return the query of one outcome without a flag for each unit, dated a day before the test."""
+        event = literal(metric.event + IMPORTED_HISTORY_SUFFIX)
+        start = f"least({self.contract.live_since or 'NULL'}, (SELECT min(time) FROM parsed))"
+        values = {"event": event, "eventId": "identity", "unitId": "unit_id", "timestamp": "moment"}
+        return f"""
+            SELECT file, line, 'outcome', NULL, {event}, unit_id, time, identity,
+                encode({_event_json(values | {metric.field or "": "value"})})
+            FROM (
+                SELECT min(file) AS file, min(line) AS line, coalesce(unit, row_id) AS unit_id, max({cell}) AS value,
+                    {start} - {DAY} AS time, {literal(f"before-{metric.name}")} AS identity,
+                    strftime(make_timestamp({start} - {DAY}), '%Y-%m-%dT%H:%M:%S.%fZ') AS moment
+                FROM parsed WHERE isfinite({cell}) GROUP BY unit_id
+            )"""
 
     def _events_query(self, kind: Kind, event: str, fields: Mapping[str, str], condition: str, **constants: str) -> str:
         """Return the query that maps rows to events, as `SpooledEvent`. `fields` maps fields to columns of `parsed`."""

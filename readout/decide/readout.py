@@ -254,8 +254,8 @@ def _describe_other_splits(assessment: CandidateAssessment) -> Iterator[str]:
         )
     if flags := assessment.stats.earlier_splits:
         yield (
-            f"The units' variations depend on those that they had under {shortlist(flags)} before the release. So their "
-            "history could bias the results, and is not used."
+            f"The units' variations depend on those that they had under {shortlist(flags)} before the release. So "
+            "their history could bias the results, and is not used."
         )
 
 

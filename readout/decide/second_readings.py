@@ -246,7 +246,7 @@ class SecondReadings:
             "allowing for that difference",
             "Were the variations assigned at random?",
             f"If so, add cuped: false to the metric {names}. If not, assign them anew in a new experiment.",
-            seen=f"The variations differed in {plain(metric.name)} before the release, so the readout does not adjust it.",
+            seen=f"The variations differed in {plain(metric.name)} before the release, so its change is plain.",
         )
         return _sampled("history", stats, question)
 

@@ -1,7 +1,8 @@
 """Finds retention periods that are too short for a test. Workers, status, doctor and readouts all ask here.
 
 A test needs its first units until it is decided. For example, a test runs for 21 days, and its last units are followed
-for one more day. With `NOTICE`, a retention period under 25 days is too short, and 50 days are advised.
+for one more day. With `NOTICE`, a retention period under 25 days is too short, and 50 days are advised. If the lake
+has events from before the release, they must last as long as the first units do, since they are the units' history.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,6 +15,7 @@ from contracts.flag_files.fields import State
 from contracts.flags import Contract, Metric
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.text.formatting import duration
+from contracts.times import MAX_TIME
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.retention import RetentionPolicy
@@ -40,17 +42,23 @@ class RetentionShortfall:
     period: Duration
     """The present retention period."""
     advised_days: int
+    only_history: bool = False
+    """Whether the test itself is kept, and only its units' history is not."""
 
     @property
     def text(self) -> str:
+        rows = (
+            "events before it, which narrow its intervals," if self.only_history else f"{self.rows} of its first units"
+        )
         return (
             f"Retention of {duration(self.period)} is too short for the test of {self.flag_key}: "
-            f"the {self.rows} of its first units do not last until its decision."
+            f"the {rows} do not last until its decision."
         )
 
     @property
     def fix(self) -> str:
-        return f"set EVIDENCE_KEEP_{self.rows.upper()}={self.advised_days}d or more on all workers, and restart them"
+        fix = f"set EVIDENCE_KEEP_{self.rows.upper()}={self.advised_days}d or more on all workers, and restart them"
+        return f"{fix}; or do without them, with cuped: false in each metric" if self.only_history else fix
 
     def __str__(self) -> str:
         return f"{self.text} To keep them, {self.fix}."
@@ -87,6 +95,8 @@ class _TestedFlag:
     """When the first fact began that may belong to the experiment; None if no such fact is known."""
     needs_events: bool
     """Whether facts cannot stand in for the events of every metric."""
+    history_since: Instant | None
+    """When the oldest events began that may be in the units' history; None if no such event is known."""
 
     @classmethod
     def read(cls, file: Contract, store: ContractStore, manifests: Sequence[Manifest]) -> _TestedFlag:
@@ -106,19 +116,33 @@ class _TestedFlag:
         needs_events = has_flagless_events or any(
             _needs_events(metric, stored_under) for metric in contract.plain_metrics
         )
-        return cls(contract, planned, min(starts, default=None), needs_events)
+        first_fact = min(starts, default=None)
+        return cls(contract, planned, first_fact, needs_events, _start_of_history(contract, first_fact, manifests))
 
     def shortfalls(self, policy: RetentionPolicy, now: Instant) -> Iterator[RetentionShortfall]:
         ages = [*self._ages_when_complete(now)]
         if not ages:
             return
 
-        advised_days = -(-(max(ages) + TIME_TO_DECIDE) // DAY)  # rounded up
+        with_history = max(ages) + self._length_before_test(now)
+        advised_days = -(-(with_history + TIME_TO_DECIDE) // DAY)  # rounded up
         periods: dict[Rows, int | None] = {"events": policy.events if self.needs_events else None}
         periods["facts"] = policy.facts
         for rows, period in periods.items():
             if period is not None and period < max(ages) + NOTICE:
                 yield RetentionShortfall(self.contract.flag_key, rows, period, advised_days)
+
+        keeps_test = policy.events is not None and policy.events >= max(ages) + NOTICE
+        if keeps_test and policy.events and policy.events < with_history + NOTICE:
+            yield RetentionShortfall(self.contract.flag_key, "events", policy.events, advised_days, only_history=True)
+
+    def _length_before_test(self, now: Instant) -> Duration:
+        """Return by how much the history's first day precedes the first day of the A/B test."""
+        if self.history_since is None:
+            return 0
+        test_start = next((since for state, since in self.contract.states if state == "ab"), None)
+        start = test_start or (now if self.contract.states else self.first_fact or now)
+        return max(start // DAY - self.history_since // DAY, 0) * DAY
 
     def _ages_when_complete(self, now: Instant) -> Iterator[int]:
         """Yield for each undecided phase the age of its first day when its last metric window ends, or now if later."""
@@ -160,6 +184,17 @@ class _TestedFlag:
                 decision_time = contract.decision_time if phase == "ab" else None
                 until = max(since, now, decision_time or 0)
             yield TimeSpan(since, until)
+
+
+def _start_of_history(contract: Contract, first_fact: Instant | None, manifests: Sequence[Manifest]) -> Instant | None:
+    """Return `_TestedFlag.history_since`. The manifests have the first fact of each flag, and their newer files."""
+    until = contract.live_since if contract.states else first_fact
+    if until is None or until == MAX_TIME or not contract.history_us:
+        return None
+    times = [time for manifest in manifests for time in (manifest.first_windows or {}).values()]
+    files = (file for manifest in manifests for file in manifest.files if file.table == "unit_events")
+    oldest = min([*times, *filter(None, (file.min_event_time for file in files))], default=until)
+    return max(oldest, until - contract.history_us) if oldest < until - DAY else None
 
 
 def _first_facts(manifests: Iterable[Manifest], version: str) -> list[int]:

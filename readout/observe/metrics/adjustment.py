@@ -87,7 +87,7 @@ def adjust(control: HistoryMoments, candidate: HistoryMoments) -> ControlAndCand
     shifts = np.average(predicted, weights=counts) - predicted
     explained = covariances[:, 1:, 1:] @ slope @ slope
     columns = (shifts.tolist(), (remaining / plain).tolist(), (np.maximum(explained, 0) / plain).tolist())
-    return ControlAndCandidate(*map(HistoryAdjustment, *columns))
+    return ControlAndCandidate(*map(HistoryAdjustment, *columns, strict=True))
 
 
 def _covariates(values: GroupValues, *rows: Rows) -> list[Floats]:

@@ -207,10 +207,10 @@ def _pair_with_adjustment(
     control: MetricSample, candidate: MetricSample, control_sums: SampleSums, candidate_sums: SampleSums
 ) -> SamplePair:
     """Return a pair of samples, adjusted by their own slope if their units have a history."""
-    if control_sums.history and candidate_sums.history:
-        if adjustments := adjust(control_sums.history, candidate_sums.history):
-            control = replace(control, adjustment=adjustments.control)
-            candidate = replace(candidate, adjustment=adjustments.candidate)
+    moments = control_sums.history, candidate_sums.history
+    if moments[0] and moments[1] and (adjustments := adjust(moments[0], moments[1])):
+        control = replace(control, adjustment=adjustments.control)
+        candidate = replace(candidate, adjustment=adjustments.candidate)
     return ControlAndCandidate(control, candidate)
 
 
