@@ -145,7 +145,7 @@ RESULTS: Final = TableSpec(
     | _texts("state owner")
     | {"complete_through": TIMESTAMP}
     | _texts("headline explanation"),
-    version=2,
+    version=3,
 )
 
 SEGMENTS: Final = TableSpec("segments", effect_columns(SegmentRow), version=2)

@@ -8,6 +8,7 @@ The packages are layers, and each imports only those before it in this list:
 - `tasks`: runs a function on each slice of a snapshot.
 - `history`: what happened to a flag, from its traffic and its flag files.
 - `entries`: each unit's first exposure, with its requests and metrics.
+- `cuped`: what the whole lake knows about those units, from before the release and from other flags.
 - `cohorts`: which entries of a candidate and of control are compared.
 - `views`: opens a lake with all views. Start here.
 """

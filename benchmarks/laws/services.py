@@ -18,6 +18,7 @@ from benchmarks.laws.ambiguities import AMBIGUITIES
 from benchmarks.laws.habits import DAY, HABITS, HOUR, MINUTE, MODELS, Call, FollowUp, Request
 from benchmarks.releases.scenario import time_of
 from benchmarks.releases.services import Event
+from contracts.events import UNASSIGNED_EVENT
 from contracts.wire.columns import Kind
 from operations.dev.starter import StarterFlag
 
@@ -58,6 +59,8 @@ class Service:
     """Further metrics. The first is a guardrail."""
     paying_share: float = 1
     seed: int = 0
+    has_history: bool = False
+    """Whether most users have made requests before the release, without a flag."""
 
     is_swapped: bool = False
     """Whether the better or harmful variation is control."""
@@ -75,11 +78,11 @@ class Service:
 
     @classmethod
     def draw(cls, seed: int) -> Self:
-        """Return a service with four habits. Every other seed gives a clear winner."""
+        """Return a service with four habits. Every other seed gives a clear winner, and every third a history."""
         luck = Random(seed)
         truth = luck.choice(get_args(Truth)[1:]) if seed % 2 else "better"
         habits = tuple(sorted(luck.sample(sorted(HABITS), 4)))
-        return cls(truth, habits, (luck.choice(sorted(SHAPES)),), luck.choice([0.5, 1]), seed)
+        return cls(truth, habits, (luck.choice(sorted(SHAPES)),), luck.choice([0.5, 1]), seed, seed % 3 == 0)
 
     def __str__(self) -> str:
         return "-".join([str(self.seed), self.truth, *self.habits, *self.shapes[:1]])
@@ -108,6 +111,8 @@ class Service:
         returns = (first + luck.uniform(2, 6) * luck.choice([HOUR, DAY / 3]) for _ in range(luck.randrange(1, 5)))
         times = sorted(visit + repeat * 5 * MINUTE for visit in (first, *returns) for repeat in range(self.use))
         skill = luck.uniform(0.4, 0.7)
+        if self.has_history and number % 4:
+            yield from self._history_of_user(f"{variation} {number}", skill, Random(f"{self.seed} {number} history"))
 
         for index, began in enumerate(times):
             request = self._make_request(number, variation, began, skill, is_first=index == 0)
@@ -120,6 +125,14 @@ class Service:
                 request.end_unanswered("failed")
                 request.solved = False
             yield from self._publish(request, variation, f"{variation} {number} {index}")
+
+    def _history_of_user(self, unit_id: str, skill: float, luck: Random) -> Iterator[Event]:
+        for _ in range(6):
+            day = -luck.uniform(2, 14)
+            call = {"event": UNASSIGNED_EVENT, "latencyMs": 1_200, "estimatedCost": 0.003 * luck.lognormvariate(0, 0.2)}
+            for fields in (call, {"event": "task_done", "solved": luck.random() < 3 * skill - 1.1}):
+                event = fields | {"unitId": unit_id, "timestamp": time_of(day).isoformat()}
+                yield Event(day, "outcome", unit_id, json.dumps(event).encode())
 
     def _make_request(self, number: int, variation: str, began: float, skill: float, *, is_first: bool) -> Request:
         luck = Random(f"{self.seed} {number} {began}")

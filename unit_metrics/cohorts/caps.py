@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from functools import partial
+from typing import NamedTuple, Self
 
 import numpy as np
 
@@ -13,33 +14,52 @@ from unit_metrics.kernel.arrays import Floats
 from unit_metrics.tasks.distribution import WeightedDistribution
 
 
+class CapLimits(NamedTuple):
+    """The highest value, and the highest history of a unit."""
+
+    value: float
+    history: float
+
+    def apply(self, values: GroupValues) -> GroupValues:
+        history = None if values.history is None else np.minimum(values.history, self.history)
+        return replace(values, total=np.minimum(values.total, self.value), history=history)
+
+
+class NonZeroValues(NamedTuple):
+    """The due values of both variations. With zeros, the p99 of a test with 1% buyers would be 0."""
+
+    totals: WeightedDistribution | None
+    histories: WeightedDistribution | None
+
+    @classmethod
+    def of(cls, values: GroupValues) -> Self:
+        def tally(numbers: Floats) -> WeightedDistribution | None:
+            numbers = numbers[values.is_due & np.isfinite(numbers) & (numbers != 0)]
+            return WeightedDistribution.of(numbers).compact() if len(numbers) else None
+
+        return cls(tally(values.total), None if values.history is None else tally(values.history))
+
+    def limits(self, cap: Cap) -> CapLimits | None:
+        """Return the limits; None without values.
+
+        Histories are capped at the same percentile, since their largest values would otherwise set CUPED's slope.
+        """
+        if self.totals is None:
+            return None
+        limit = float(self.totals.quantiles(np.array(cap.amount))) if cap.is_quantile else cap.amount
+        quantile = np.array(self.totals.share_up_to(limit))
+        return CapLimits(limit, float(self.histories.quantiles(quantile)) if self.histories else np.inf)
+
+
 def apply_cap(cohort: Cohort, values: ReadValues, cap: Cap) -> tuple[ReadValues, float | None]:
-    """Return the capped values, and their limit; None if a percentile has no values yet.
-
-    A percentile is over both variations. It leaves out zeros, or a test with 1% buyers would have the cap 0. The
-    histories are capped at the same percentile, since their largest values would otherwise set the slope of CUPED.
-    """
-    totals, histories = cohort.summarise_both(_tally_without_zeros, values)
-    if totals is None:
-        return values, None if cap.is_quantile else cap.amount
-    limit = float(totals.quantiles(np.array(cap.amount))) if cap.is_quantile else cap.amount
-    history_limit = float(histories.quantiles(np.array(totals.share_up_to(limit)))) if histories else np.inf
-    return partial(_read_capped, read_values=values, limit=limit, history_limit=history_limit), limit
+    """Return the capped values, and their limit if any unit has a value."""
+    limits = cohort.summarise_both(_tally, values).limits(cap)
+    return (partial(_read_capped, read_values=values, limits=limits), limits.value) if limits else (values, None)
 
 
-def _tally_without_zeros(
-    group: UnitGroup, read_values: ReadValues
-) -> tuple[WeightedDistribution | None, WeightedDistribution | None]:
-    values = read_values(group)
-
-    def tally(numbers: Floats) -> WeightedDistribution | None:
-        numbers = numbers[values.is_due & np.isfinite(numbers) & (numbers != 0)]
-        return WeightedDistribution.of(numbers).compact() if len(numbers) else None
-
-    return tally(values.total), None if values.history is None else tally(values.history)
+def _tally(group: UnitGroup, read_values: ReadValues) -> NonZeroValues:
+    return NonZeroValues.of(read_values(group))
 
 
-def _read_capped(group: UnitGroup, read_values: ReadValues, limit: float, history_limit: float) -> GroupValues:
-    values = read_values(group)
-    history = None if values.history is None else np.minimum(values.history, history_limit)
-    return replace(values, total=np.minimum(values.total, limit), history=history)
+def _read_capped(group: UnitGroup, read_values: ReadValues, limits: CapLimits) -> GroupValues:
+    return limits.apply(read_values(group))

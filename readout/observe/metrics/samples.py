@@ -107,7 +107,7 @@ class MetricSampler:
             [replace(sample, identified=identified) for sample in variation_samples]
             for variation_samples, identified in zip(samples, self.identified, strict=True)
         )
-        return [*map(_pair_with_adjustment, control, candidate, *sums, strict=True)]
+        return [*map(with_adjustment, control, candidate, *sums, strict=True)]
 
     def _sample_at(
         self,
@@ -203,7 +203,7 @@ def sum_subsets(  # noqa: PLR0913 - what to sum
     return [sum_rows(values, weights, subset(group)) for subset in subsets]
 
 
-def _pair_with_adjustment(
+def with_adjustment(
     control: MetricSample, candidate: MetricSample, control_sums: SampleSums, candidate_sums: SampleSums
 ) -> SamplePair:
     """Return a pair of samples, adjusted by their own slope if their units have a history."""

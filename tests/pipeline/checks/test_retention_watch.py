@@ -173,3 +173,13 @@ def test_the_doctor_names_the_setting_or_says_that_it_does_not_know(play, tmp_pa
 
     without_lake = run_checks(replace(sample, short_retention=None))
     assert any("retention" in seen for seen in without_lake.texts_of(NotChecked))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("days", "cuped", "expected"), [(38, True, {"events": 64}), (39, True, {}), (25, False, {})])
+def test_events_from_before_the_release_must_last_as_its_history(tmp_path, days, cuped, expected):
+    metrics = {"solved": SOLVED | {"window": "1d", "cuped": cuped}, "cost": COST | {"cuped": cuped}}
+    play = Play(tmp_path, day=-30, states=[("offline", -30), *THREE_WEEKS], metrics=metrics)
+    play.call(-20, "ada", "control")
+    play.work()
+    assert advice(play, 1, events=days) == expected
