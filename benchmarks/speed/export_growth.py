@@ -79,7 +79,7 @@ def _time_requests(events: int) -> Iterator[float]:
     [(name, text)] = flag_file().flags.items()
     contract = load_contract(text, name)
     reports = Reports.LATENCY | Reports.COST | Reports.OUTPUT_TOKENS
-    rules = read_rules([contract], [Trait(contract.version, "control", "ai_model_call", 0, reports)])
+    rules = read_rules([contract], [Trait(contract.version, "control", "ai_model_call", 0, reports)], answers=())
 
     with TemporaryDirectory() as directory:
         scratch = Path(directory)

@@ -47,8 +47,11 @@ def fill_with_users(lake: Path, users: int, partitions: int, active_share: float
         )
 
 
-def add_calls(lake: Path, users: int, calls: int, duration: Duration) -> None:
-    """Add the calls of random users after the newest event, with one checkpoint and close in each partition."""
+def add_calls(lake: Path, users: int, calls: int, duration: Duration, *, has_trouble: bool = False) -> None:
+    """Add the calls of random users after the newest event, with one checkpoint and close in each partition.
+
+    With `has_trouble`, all of control's calls fail, and each partition gets a changed copy of an outcome.
+    """
     storage = open_storage(str(lake))
     manifests = newest_manifests(storage)
     since = max(segment.max_event_time for manifest in manifests for segment in manifest.segments)
@@ -61,6 +64,8 @@ def add_calls(lake: Path, users: int, calls: int, duration: Duration) -> None:
         is_own = partition_of_call == manifest.partition
         offsets = manifest.next_offsets
         events = _events(callers[is_own], times[is_own], offsets, rng)
+        if has_trouble:
+            events = _with_trouble(events, offsets)
         lab.writer(storage).commit(as_buffer(events, manifest.next_offsets, offsets, int(times[-1]), CONTRACT), "due")
 
 
@@ -78,6 +83,20 @@ def _fill_partition(writer: LocalWorker, users: Numbers, active_share: float, rn
             unsaved = as_buffer(events, before, offsets, int(times[part][-1]), CONTRACT)
             closes = part.stop >= len(callers)
             writer.commit(unsaved, "due" if closes else "nothing")
+
+
+def _with_trouble(events: pa.Table, offsets: dict[str, int]) -> pa.Table:
+    """Let control's calls fail. Give the last outcome an ID, and add a copy with the values of the outcome before."""
+
+    def replaced(rows: pa.Table, **columns: object) -> pa.Table:
+        return pa.table({name: columns.get(name, rows[name]) for name in rows.column_names}, rows.schema)
+
+    is_control = pc.equal(events["variation"].cast(pa.string()), "control")
+    events = replaced(events, failed=pc.if_else(events["model_route"].is_valid(), is_control, None))
+    original = replaced(events[-1:], event_id=["copied"])
+    copy = replaced(original, offset=[offsets[TOPICS["outcome"]]], values=events["values"][-2:-1], checksum=[0])
+    offsets[TOPICS["outcome"]] += 1
+    return pa.concat_tables([events[:-1], original, copy])
 
 
 def _user_ids(users: Numbers) -> pa.Array:

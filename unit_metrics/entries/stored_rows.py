@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, NamedTuple, Self
 from uuid import uuid4
 
@@ -10,11 +11,13 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.wire.columns import KINDS
 from sinks.formats.arrays import Booleans, Integers, expand_ranges
 from unit_metrics.entries.row_reader import RowReader
 from unit_metrics.kernel.arrays import hash_rows, is_set
 from unit_metrics.lake.hashing import Hashes, hash_ids
-from unit_metrics.lake.record_selection import ROW_NUMBER
+from unit_metrics.lake.pieces import RecordPiece
+from unit_metrics.lake.record_selection import ROW_NUMBER, RecordSelection
 from unit_metrics.tasks.store import ReadoutStore, StoreUnusable, key_of
 
 ROWS_PER_RUN: Final = 400_000
@@ -137,14 +140,24 @@ class StoredPart:
             for run in store.load_or_save(key, into_runs(rows)):
                 (calls if run.rows.schema == calls.schema else readings).add(run, is_open)
 
+        flag_key = reader.calls.contract.flag_key
+        have_ids = True
         for piece in records.pieces():
             add(key_of(converters, piece.identity), reader.read_piece(piece), piece.is_open)
+            if piece.is_open is not None:
+                have_ids &= store.remember(key_of("IDs", piece.identity), partial(_have_ids, piece, flag_key))
+        records.index.open_events_have_ids |= have_ids
 
         # Any row of the other sources may have changed. Their file lasts only as long as it is mapped.
         temporary = uuid4().hex
         add(temporary, reader.read_other_sources())
         store.delete([temporary])
         return cls(calls, readings, (converters, [manifest.partition for manifest in records.snapshot.manifests]), keys)
+
+
+def _have_ids(piece: RecordPiece, flag_key: str) -> bool:
+    selection = RecordSelection(flag_key, KINDS, ["event_id", "event_time"])
+    return not any(events.rows["event_id"].null_count for events in piece.read(selection))
 
 
 def _as_bits(column: pa.Array) -> Integers:

@@ -21,6 +21,7 @@ class Topics:
                 "bootstrap.servers": arguments.source,
                 "group.id": uuid4().hex,
                 "auto.offset.reset": "earliest",
+                "enable.auto.commit": False,  # a worker refuses to start a new lake on topics that a group has read
                 "enable.partition.eof": True,
             }
         )
