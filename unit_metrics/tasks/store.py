@@ -118,11 +118,12 @@ class ReadoutStore:
 
     def remember[Result](self, key: str, compute: Callable[[], Result]) -> Result:
         """Return a stored result, or else compute it, and store it if possible."""
-        [result] = self.load(key) or [None]
-        if result is None or not self.is_intact([key]):
-            result = compute()
-            with suppress(StoreUnusable):
-                self.save(key, [result])
+        stored: list[Result] | None = self.load(key)
+        if stored and self.is_intact([key]):
+            return stored[0]
+        result = compute()
+        with suppress(StoreUnusable):
+            self.save(key, [result])
         return result
 
     def is_intact(self, keys: Iterable[str]) -> bool:

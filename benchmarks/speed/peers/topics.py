@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 from uuid import uuid4
 
-from confluent_kafka import Consumer, KafkaError, KafkaException
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
 
 from benchmarks.speed.peers.arguments import KINDS, OUT_OF_ORDERNESS, Arguments
 
@@ -15,20 +15,24 @@ class Topics:
     """The messages of the three topics, and their watermark."""
 
     def __init__(self, arguments: Arguments) -> None:
-        """Subscribe."""
+        """Start reading without joining a group, since a new worker refuses topics that another group reads."""
         self._consumer = Consumer(
             {
                 "bootstrap.servers": arguments.source,
                 "group.id": uuid4().hex,
-                "auto.offset.reset": "earliest",
-                "enable.auto.commit": False,  # a worker refuses to start a new lake on topics that a group has read
+                "enable.auto.commit": False,
                 "enable.partition.eof": True,
             }
         )
         self._kinds = {arguments.prefix + kind: kind for kind in KINDS}
-        self._consumer.subscribe(list(self._kinds))
         topics = self._consumer.list_topics().topics
-        self._places = sum(len(topics[topic].partitions) for topic in self._kinds)
+        places = [
+            TopicPartition(topic, number, OFFSET_BEGINNING)
+            for topic in self._kinds
+            for number in topics[topic].partitions
+        ]
+        self._consumer.assign(places)
+        self._places = len(places)
         self._ended: set[Place] = set()
 
     @property
