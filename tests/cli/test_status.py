@@ -38,6 +38,7 @@ from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import ConfirmedTime
 from sinks.exports import TablesExport
+from sinks.forget_journals import Journal, JournalFiles
 from sinks.guard_chain import ChainRecords, assess_health
 from sinks.pipeline_health import PipelineHealth
 from sinks.storage import LocalStorage
@@ -163,6 +164,14 @@ def test_refused_records_are_named_by_flag_owner_and_reason(tmp_path: Path) -> N
         RefusedCount("other", None, "unknown_flag", 1),
         RefusedCount(None, None, "not_json", 1),
     ]
+
+
+def test_an_unfinished_deletion_is_a_risk(tmp_path: Path) -> None:
+    storage = LocalStorage(tmp_path)
+    open_lake(storage, lambda: "lake")
+    settings = Settings(bootstrap_servers="127.0.0.1:1", lake=tmp_path, flags=tmp_path)
+    JournalFiles(storage, "request").save(Journal(b"key", {"chat_1"}))
+    assert read_status(settings, NOON).risks[0].fix.endswith("evidence forget")
 
 
 def status(*partitions: PartitionStatus, **changes: Any) -> PipelineStatus:  # any of its fields
