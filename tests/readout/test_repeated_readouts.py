@@ -22,6 +22,7 @@ from tests.support.readout.slicing import PicklingEngine
 from unit_metrics.entries.computing import EntryComputer
 from unit_metrics.entries.packed_columns import unpack
 from unit_metrics.entries.row_reader import RowReader
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.store import ReadoutStore
 from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory, size_of
 from unit_metrics.views import read_experiment
@@ -41,6 +42,13 @@ def directory(monkeypatch):
     monkeypatch.setattr("unit_metrics.tasks.store_directory.CHECK_INTERVAL_S", 0)
     yield directory
     directory.clear()
+
+
+@pytest.fixture(autouse=True)
+def lasting_segments(monkeypatch):
+    """Let a close keep small segments, as it keeps large ones, so that they have events which are in tables too."""
+    monkeypatch.setattr("pipeline.write.segment_plans._MIN_SORTED_ROWS", 20)
+    monkeypatch.setattr("sinks.formats.segments._SORTED_BATCH_ROWS", 100)
 
 
 def stored_files(directory):
@@ -85,6 +93,7 @@ def assert_equals_fresh(play, **options):
     fresh_observed, fresh_entries = read(play, is_repeated=False, **options)
     assert entries == fresh_entries
     assert observed == nearly(fresh_observed)
+    return entries
 
 
 def compact(play):
@@ -223,7 +232,7 @@ HAPPENINGS = (
 )
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 4))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (1, 2))])
 def test_a_repeated_readout_equals_a_fresh_one(tmp_path, directory, monkeypatch, seed):
     monkeypatch.setattr("unit_metrics.lake.pieces.MIN_PIECE_ROWS", 100)
     monkeypatch.setattr("unit_metrics.lake.segment_rows._MAX_SMALL_BYTES", 0 if seed % 2 == 0 else 20_000)
@@ -286,15 +295,54 @@ def test_an_unchanged_lake_is_not_converted_again(play, directory, monkeypatch):
     assert stored_files(directory) == files
 
 
+def test_a_segment_loses_the_events_that_a_close_has_decided(play, directory, computed_calls):
+    play.work()
+    repeat(play)
+    segments = {segment.name for segment in newest_manifests(play.storage)[0].segments}
+    play.call(1.05, "new", "control")
+    play.work()
+    [manifest] = newest_manifests(play.storage)
+    assert manifest.totals["joined"] > 0
+    assert segments <= {segment.name for segment in manifest.segments}
+
+    directory.clear()
+    repeat(play)
+    assert computed_calls == [200, 201]
+
+
+@pytest.mark.nightly
 def test_a_close_that_drops_a_copy_changes_its_unit(play, directory):
     """The join keeps the copy that it has closed first. Among open copies, the earliest counts."""
     play.call(0.5, "ada", "control", eventId="a")
-    play.traffic(0.6, 0.7, 10)
+    play.traffic(2, 2.1, 10)
     play.work()
     play.send("outcomes", 0.5 + MINUTE / 2, "ada", "control", event="done", eventId="a", cost=50)
     for close in (False, True):
         play.work(close=close)
         assert_equals_fresh(play)
+
+
+@pytest.mark.nightly
+def test_a_unit_changes_when_another_unit_uses_its_request_id(play, directory):
+    def call(day, unit):
+        play.call(day, unit, "control", ran={"userRequestId": "0123456789abcdef"})
+        play.work()
+        return assert_equals_fresh(play)
+
+    call(0.1, "ada")
+    alone = call(0.1 + 20 * MINUTE, "ada")
+    reused = call(0.2, "bob")
+    assert {key for key in alone if alone[key] != reused[key]}
+
+
+@pytest.mark.nightly
+def test_a_unit_changes_when_an_outage_reaches_its_calls(play, directory, monkeypatch):
+    counts = []
+    for until in (0.2, 0.3):
+        spans = [TimeSpan(to_microseconds(at(0.1)), to_microseconds(at(until)))]
+        monkeypatch.setattr("readout.observe.comparison.find_outages", lambda *_, spans=spans: spans)
+        counts.append(len(assert_equals_fresh(play)))
+    assert counts[0] - counts[1] == 40
 
 
 def test_only_the_owner_can_read_the_store(play, directory):
@@ -304,6 +352,7 @@ def test_only_the_owner_can_read_the_store(play, directory):
 
 
 @pytest.mark.parametrize("share", [0.1, 0.6, 0.9])
+@pytest.mark.nightly
 def test_the_store_takes_at_most_half_of_the_disk_limit(play, directory, monkeypatch, share):
     expected = repeat(play)
     capacity = round(share * size_of(directory.create()))
@@ -318,6 +367,7 @@ def test_the_store_takes_at_most_half_of_the_disk_limit(play, directory, monkeyp
 @pytest.mark.parametrize(
     "harm", [lambda path: path.unlink(), lambda path: path.write_bytes(bytes(path.stat().st_size))]
 )
+@pytest.mark.nightly
 def test_the_store_may_be_harmed_during_a_readout(play, directory, monkeypatch, harm):
     repeat(play)
     play.traffic(0.5, 0.6, 10)

@@ -51,6 +51,7 @@ def run_in_new_child(function, disk_limit=None):
         processes.stop()
 
 
+@pytest.mark.nightly
 def test_the_responder_and_the_server_use_the_same_files_in_each_new_child(play):
     settings = Settings(lake=str(play.root))
     result, _ = run_in_new_child(partial(compute_to_store, settings, "route", at(1)))
@@ -96,6 +97,7 @@ def write_until_the_store_is_gone(size):
         until(lambda: not os.path.exists(os.environ[STORE_VARIABLE]), 60, "an empty store")  # noqa: PTH110
 
 
+@pytest.mark.nightly
 def test_the_store_is_emptied_when_a_readout_needs_its_space(play):
     run_in_new_child(partial(compute_to_store, Settings(lake=str(play.root)), "route", at(1)), disk_limit=5_000_000)
     assert stored_files()
