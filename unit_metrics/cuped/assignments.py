@@ -1,7 +1,7 @@
 """Reads which variations of any flag the units have had, so that a readout can tell whether its split is its own."""
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import accumulate
@@ -12,7 +12,7 @@ import numpy as np
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
 from sinks.formats.file_index import flag_tag
 from sinks.snapshot import LakeSnapshot, known_flag_keys, only_partitions
-from unit_metrics.cuped.period import list_all_flags, reader_of
+from unit_metrics.cuped.period import list_all_flags, read_once
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.hashing import hash_ids
 from unit_metrics.lake.record_selection import RecordSelection
@@ -62,8 +62,12 @@ def _read(reader: SnapshotReader, snapshot: LakeSnapshot, span: TimeSpan) -> Ass
     if not snapshot.rows:
         return {}
     read_part = partial(_read_part, span, snapshot.rows // _ROWS_WITHOUT_SAMPLING + 1)
+    return read_once(reader, snapshot, "assignments", lambda files: _merge(files.stream(read_part)))
+
+
+def _merge(parts: Iterable[Mapping[tuple[str, str], Integers]]) -> Assignments:
     by_flag = defaultdict[str, dict[str, Integers]](dict)
-    for part in reader_of(reader, snapshot, span.since).stream(read_part):
+    for part in parts:
         for (flag, variation), units in part.items():
             by_flag[flag][variation] = np.union1d(by_flag[flag].get(variation, units), units)
     return {flag: variations for flag, variations in by_flag.items() if len(variations) > 1}

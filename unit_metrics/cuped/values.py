@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from itertools import chain
 from typing import Final
 
 import numpy as np
@@ -21,7 +22,7 @@ from contracts.metrics.unit_options import IMPORTED_HISTORY_SUFFIX
 from sinks.formats.arrays import is_run_start, to_microseconds
 from sinks.snapshot import known_flag_keys
 from sinks.sql_text import literal, quote_identifier, string_list
-from unit_metrics.cuped.period import list_all_flags, reader_of
+from unit_metrics.cuped.period import list_all_flags, read_once
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK, estimate_bytes, mark_duplicates
 from unit_metrics.entries.passes import ChunkPasses
 from unit_metrics.entries.reading_rows import ReadingConverter
@@ -82,11 +83,7 @@ def read_histories(reader: SnapshotReader, contract: Contract, until: Instant) -
         snapshot = list_all_flags(reader, span)
         if snapshot.rows:
             task = _HistoryTask(contract, of_events, span, sorted(known_flag_keys(snapshot.manifests)))
-            parts += [
-                part
-                for chunks in reader_of(reader, snapshot, span.since).map(task, "Reading history")
-                for part in chunks
-            ]
+            parts += read_once(reader, snapshot, task, lambda files: [*chain(*files.map(task, "Reading history"))])
 
     names = dict.fromkeys(name for part in parts for name, history in part.items() if len(history.units))
     return {name: UnitHistory.combine(part[name] for part in parts if name in part) for name in names}
