@@ -371,6 +371,8 @@ class RequestStats:
     """Which of these faults any answer had, the candidate's most frequent fault first."""
     burst: float = 1.0
     """The number of calls that the unit of a typical call makes. `is_running` depends on it."""
+    other_models: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """If there are handovers: for each of the two variations, the models of other variations that it has run."""
 
 
 @dataclass(frozen=True, slots=True)

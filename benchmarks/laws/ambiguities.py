@@ -64,7 +64,7 @@ _WAIT: Final = {"event": "waited", "field": "minutes", "kind": "quantile", "quan
 _ESCALATED: Final = {"event": "escalated", "kind": "proportion", "aggregate": "happened", "goal": "decrease"}
 
 AMBIGUITIES: Final = {
-    "bills": Ambiguity("Does your gateway repeat calls?", _partial_bills),
+    "bills": Ambiguity("Does your gateway repeat calls, and log no others?", _partial_bills),
     "titles": Ambiguity("Is that model only a helper, as for a title?", _titles),
     "low_scores": Ambiguity("Are values under 0.5 findings?", _low_scores),
     "stars": Ambiguity("Are these ratings?", _stars, _LIKED | {"margin": "10%"}),

@@ -82,7 +82,7 @@ PlainValue = Annotated[str | bool | float, BeforeValidator(validate_scalar)]
 State = Literal["offline", "internal", "canary", "ab", "decision", "cleanup"]
 MetricKind = Literal["proportion", "mean", "quantile"]
 Goal = Literal["increase", "decrease"]
-BillMeaning = Literal["copies", "further_calls"]
+BillMeaning = Literal["copies", "further_calls", "mixed"]
 
 
 class _Block(BaseModel):
@@ -166,7 +166,7 @@ class Flag(_Block):
     bills: BillMeaning | None = Field(
         None,
         description="Whether a gateway's call outcomes are `copies` of the calls that the service reports itself, or "
-        "`further_calls`. By default, they are copies if their output tokens are equal.",
+        "`further_calls`. With `mixed`, and by default, they are copies if their output tokens are equal.",
     )
     findings: dict[Name, Literal["value", "severity"]] = Field(
         default_factory=dict,

@@ -19,7 +19,7 @@ from contracts.metrics.traits import NEARLY_ALL_SHARE, reads_yes_or_no
 from contracts.text.formatting import count_of, share
 from contracts.text.one_line import shorten
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
-from readout.format import capitalize_first, moment, plain, shortlist
+from readout.format import capitalize_first, join_names, moment, plain, shortlist
 from readout.observed import CandidateStats, DoubtedIds, MetricSample, MetricStats, ObservedRelease, SamplePair
 from readout.result import ReasonCode
 
@@ -94,7 +94,7 @@ class SecondReadings:
             self._without_outages,
             self._per_unit,
             self.with_ids_overruled,
-            self._with_bills_as_copies,
+            self._with_other_bills,
             self._with_zeros,
             self._as_ratings,
             self._with_unitless_events,
@@ -105,17 +105,14 @@ class SecondReadings:
 
     def handover_question(self) -> Question:
         """Return the question about requests that end with another variation's model."""
-        control, candidate = self.names
-        rates = self._stats.calls.rates
-        extra = _value(rates.get("handover")) - _value(rates.get("fallback"))
-        variation, other = (candidate, control) if extra else (control, candidate)
-        model = self.contract.variations[other].model_route
+        ran = {name: models for name, models in self._stats.calls.other_models.items() if models}
+        edits = [f"models: [{', '.join(models)}] to the variation {name}" for name, models in ran.items()]
         return Question(
             "route",
             "with those requests as fallbacks",
             "Is that model only a helper, as for a title?",
-            f"If so, add models: [{model}] to the variation {variation}. If not, publish fallbackUsed.",
-            seen=f"Requests of {variation} end with a call of another variation's model.",
+            f"If so, add {join_names(edits)}. If not, publish fallbackUsed, and {self._restart}.",
+            seen=f"Requests of {join_names(ran)} end with a call of another variation's model.",
         )
 
     @property
@@ -174,15 +171,23 @@ class SecondReadings:
         for doubted in self._stats.doubted_ids:
             yield from _sampled("doubted_ids", stats, self._ask_about_ids(doubted))
 
-    def _with_bills_as_copies(self, _: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
-        question = Question(
+    def _with_other_bills(self, _: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
+        as_copies = Question(
             "ambiguous",
             "with the bills as copies",
-            "Does your gateway repeat calls?",
-            "If so, add bills: copies to the flag. If not, add bills: further_calls.",
+            "Does your gateway repeat calls, and log no others?",
+            "If so, add bills: copies to the flag. If it repeats none, add bills: further_calls; else bills: mixed.",
             seen="Some bills match no call that the service has reported, so they count as further calls.",
         )
-        return _sampled("bills", stats, question)
+        as_further_calls = Question(
+            "ambiguous",
+            "with those outcomes as further calls",
+            "Does your gateway repeat calls?",
+            "If so, add bills: mixed to the flag. If not, add bills: further_calls.",
+            seen="Some call outcomes have the output tokens of another call of their request, so they count as copies.",
+        )
+        yield from _sampled("bills", stats, as_copies)
+        yield from _sampled("equal_calls", stats, as_further_calls)
 
     def _with_zeros(self, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
         """Only object, since the median of a rare sum is 0 in both variations, and never as good."""
@@ -195,7 +200,7 @@ class SecondReadings:
         return (replace(reading, must_confirm=False) for reading in _sampled("absent", stats, question))
 
     def _as_ratings(self, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
-        """Require the mean's confirmation if nearly all units say yes, as with stars. The share says nothing then."""
+        """Require the mean's confirmation if no unit says no, as with stars. The share says nothing then."""
         number, part = max(enumerate(metric.parts), key=lambda numbered: reads_yes_or_no(numbered[1]))
         edit = "kind: mean and aggregate: mean" if aggregate_traits(part.aggregate).is_boolean else "kind: mean"
         question = Question(
@@ -207,10 +212,13 @@ class SecondReadings:
         )
         control = stats.overall.control
         as_mean = metric if isinstance(metric, RatioMetric) else replace(metric, kind="mean", per_call=False)
-        if metric.margin and _value(control):
+        if metric.margin and _value(control):  # the mean is of the units that have a number
+            with_number = control.units_with_rows / control.units / control.value_share
             relative_margin = metric.margin.in_unit_of(_value(control)) / abs(_value(control))
+            relative_margin *= 1 if metric.margin.is_relative or control.parts else with_number
             as_mean = replace(as_mean, margin=Margin(relative_margin, is_relative=True))
-        has_no_noes = _value(control.parts[number] if control.parts else control) >= NEARLY_ALL_SHARE
+        rated = control.parts[number] if control.parts else control
+        has_no_noes = _value(rated) >= NEARLY_ALL_SHARE and not rated.units_with_zero
         for reading in _sampled("scale", stats, question):
             yield replace(reading, metric=as_mean, must_confirm=has_no_noes)
 
@@ -219,6 +227,7 @@ class SecondReadings:
         total = metric.parts[0]
         if total.table or total.missing != 0 or metric.goal != "decrease" or metric.quantile:
             return
+        of_any_check = ", and may be of any check" if total.reads == "guardrail" else ""
         for records in self.observed.losses.unitless:
             if records.event == ("" if total.reads == "guardrail" else total.event):
                 question = Question(
@@ -227,7 +236,7 @@ class SecondReadings:
                     "Are they guests'?",
                     f"If so, run evidence dlq waive --like {records.example} --all-flags --why guests. "
                     "If not, replay them with their unitId.",
-                    seen=f"{count_of(records.count, 'event', 'were')} rejected without a unit.",
+                    seen=f"{count_of(records.count, 'event', 'were')} rejected without a unit{of_any_check}.",
                 )
                 yield SecondReading("unitless", _with_further_events(stats.overall, records.count), question)
 

@@ -54,7 +54,8 @@ from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.cuped.assignments import Assignments
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.entries.entry_query import BILL_RECOUNT, ID_RECOUNTS
+from unit_metrics.entries.entry_query import BILL_RECOUNTS, ID_RECOUNTS
+from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.progress import report_each
 
@@ -137,7 +138,8 @@ class CandidateReader:
         drops_events = any(doubted.drops_events for doubted in self._doubted_ids)
         scopes = {
             "doubted_ids": [all_events] * bool(self._doubted_ids) + copies * drops_events,
-            "bills": [BILL_RECOUNT] * self._changes(BILL_RECOUNT),
+            "bills": [*filter(self._changes, [BILL_RECOUNTS[BillRule.COPIES]])],
+            "equal_calls": [*filter(self._changes, [BILL_RECOUNTS[BillRule.FURTHER_CALLS]])],
             "outage": [outage_scope(self.candidate)] * bool(self._outages),
         }
         recounts = {

@@ -45,9 +45,9 @@ def _sample_with_zeros(sampler: MetricSampler, metric: Metric | RatioMetric) -> 
 
 
 def _sample_ratings(sampler: MetricSampler, metric: Metric | RatioMetric) -> Iterator[SamplePair]:
-    """Yield a yes-or-no metric as the mean of its field, if that exceeds 1 for any unit. It may be counts, or stars."""
+    """Yield a yes-or-no metric as the mean of its field, if that has both 1 and more. It may be counts, or stars."""
     undeclared = [part for part in metric.parts if reads_yes_or_no(part) and not part.reads_counts]
-    if rated := [part for part in undeclared if sampler.cohort.summarise_both(_count_above_one, part)]:
+    if rated := [part for part in undeclared if all(sampler.cohort.summarise_both(_count_grades, part))]:
         yield replace(
             sampler, values=partial(_read_ratings, read_values=sampler.values, metric=metric, rated=rated)
         ).pair()
@@ -58,8 +58,10 @@ def _read_with_zeros(group: UnitGroup, read_values: ReadValues) -> GroupValues:
     return GroupValues(values.is_due, np.ones(len(group), bool), np.nan_to_num(values.total))
 
 
-def _count_above_one(group: UnitGroup, metric: Metric) -> int:
-    return int(np.count_nonzero(group.metric_column(metric.name, "_rating") > 1))
+def _count_grades(group: UnitGroup, metric: Metric) -> tuple[int, int]:
+    """Count the units with a 1, and those whose mean is larger."""
+    has_one, rating = (group.metric_column(metric.name, part) for part in ("_has_one", "_rating"))
+    return int(np.count_nonzero(has_one)), int(np.count_nonzero(rating > 1))
 
 
 def _read_ratings(
@@ -72,4 +74,4 @@ def _read_ratings(
         for part, own in zip(metric.parts, values.parts or [values], strict=True)
     ]
     total, *denominator = (np.where(np.isnan(values.total), np.nan, total) for total in totals)
-    return GroupValues(values.is_due, values.has_rows, total, size=next(iter(denominator), None))
+    return GroupValues(values.is_due & values.has_rows, values.has_rows, total, size=next(iter(denominator), None))

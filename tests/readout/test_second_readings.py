@@ -99,3 +99,62 @@ def test_a_saved_readout_of_format_3_keeps_its_second_readings(tmp_path):
         stats |= {"declared": None, "recount": recount, "other_copies": other_copies, "without_outages": None}
     (tmp_path / "saved.json").write_text(json.dumps(saved))
     assert text_to_save(read_saved(tmp_path / "saved.json", "route")) == text_to_save(observed)
+
+
+def test_a_long_outage_with_a_changing_rate_is_no_daily_failure(tmp_path):
+    play = Play(tmp_path)
+    for day, unit, variation in play.units(0, 8, 6_000):
+        rate = (0.95, 0.5)[int(2 * day) % 2] if 1 <= day < 4 else 0.9 * (day % 1 < 1 / 24)
+        fails = variation == "control" and play.rng.random() < rate
+        play.call(day, unit, variation, 0 if fails else 0.7 - 0.04 * (variation == "candidate"), ran={"failed": fails})
+    result = play.read()
+    assert (result.proposal, row(result).cause) == ("continue", "outage")
+
+
+@pytest.mark.parametrize(
+    "second",
+    [{"variation": "candidate", "inputTokens": 900}, {"variation": None, "inputTokens": 4_000}],
+    ids=["an equal call", "a bill with equal output"],
+)
+def test_a_call_that_counts_as_a_copy_holds_a_winner_until_the_flag_says_what_it_is(tmp_path, second):
+    play = guarded(tmp_path, spend=metric("estimatedCost", "mean", "sum", "decrease", event="ai_model_call"))
+    for day, unit, variation, rate in better(play):
+        call = {"event": "ai_model_call", "userRequestId": f"of {unit}", "estimatedCost": 0.01, "outputTokens": 200}
+        play.call(day, unit, variation, rate, ran={"userRequestId": f"of {unit}"})
+        play.send("outcomes", day + MINUTE / 60, unit, variation, eventId="first", inputTokens=900, **call)
+        if variation == "candidate":
+            play.send("outcomes", day + MINUTE / 30, unit, eventId="second", **second, **call)
+    result = play.read()
+    assert (result.proposal, row(result, "spend").cause) == ("continue", "equal_calls")
+
+    play.edit(bills="mixed")
+    assert play.read().proposal == "expand"
+    play.edit(bills="further_calls")
+    assert row(play.read(), "spend").verdict == "worse"
+
+
+@pytest.mark.parametrize(
+    ("control", "candidate", "proposal"),
+    [((3, 4, 5), (1, 2, 3), "continue"), ((40, 60), (5, 15), "expand")],
+    ids=["stars", "amounts"],
+)
+def test_more_units_with_lower_numbers_win_unless_those_may_be_stars(tmp_path, control, candidate, proposal):
+    play = guarded(
+        tmp_path, liked=metric("up", "proportion", "last", "increase", event="rated", missing=0, margin=0.05)
+    )
+    for day, unit, variation, rate in better(play):
+        play.call(day, unit, variation, rate)
+        if play.rng.random() < (0.6 if variation == "candidate" else 0.3):
+            number = int(play.rng.choice(candidate if variation == "candidate" else control))
+            play.send("outcomes", day + MINUTE, unit, variation, event="rated", up=number)
+    assert play.read().proposal == proposal
+
+
+def test_the_question_about_a_helper_names_the_model_that_ran(tmp_path):
+    play = Play(tmp_path)
+    for day, unit, variation, rate in better(play):
+        request = {"userRequestId": f"of {unit}"}
+        play.call(day, unit, variation, rate, ran=request)
+        play.expose(day + MINUTE / 30, unit, variation, modelRoute="gpt-5-2025-08-07", **request)
+    answer = "add models: [gpt-5] to the variation control and models: [gpt-5] to the variation candidate."
+    assert answer in said(play.read())

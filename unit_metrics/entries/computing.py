@@ -7,7 +7,7 @@ are only in the recount's scope. Each other unit's entry in the first scope join
 A unit's entries must not depend on other units, nor on the query's times in any other way than `changed_units` says.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -25,7 +25,7 @@ from unit_metrics.entries.doubted_ids import (
     recount_rows,
     with_updates,
 )
-from unit_metrics.entries.entry_query import BILL_RECOUNT, EntryQuery
+from unit_metrics.entries.entry_query import BILL_RECOUNTS, EntryQuery
 from unit_metrics.entries.measuring import combine_steps, measure
 from unit_metrics.entries.reading_rows import ReadingConverter
 from unit_metrics.entries.updates import select_updates
@@ -44,7 +44,8 @@ class _Count(NamedTuple):
 
     entries: pa.Table
     with_doubted_requests: Integers
-    with_doubted_bills: Integers
+    with_doubted_bills: Mapping[BillRule, Integers]
+    """By the rule under which those bills would count otherwise."""
 
 
 class _Recount(NamedTuple):
@@ -97,11 +98,16 @@ class EntryComputer:
                 count = self._count(_in_first_scope(own_calls), with_updates(own_readings, updates), overrules_ids=True)
                 yield _Recount(scopes, units, count.entries)
 
-    def _recount_bills(self, calls: pa.Table, readings: pa.Table, units: Integers) -> Iterator[_Recount]:
-        if len(units):
-            calls, readings = (rows.filter(has_unit(rows, units)) for rows in (calls, readings))
-            as_copies = with_columns(readings, bill_rule=np.full(len(readings), BillRule.COPIES, np.int8))
-            yield _Recount([BILL_RECOUNT], units, self._count(_in_first_scope(calls), as_copies).entries)
+    def _recount_bills(
+        self, calls: pa.Table, readings: pa.Table, units_by_rule: Mapping[BillRule, Integers]
+    ) -> Iterator[_Recount]:
+        for rule, units in units_by_rule.items():
+            if len(units):
+                own_calls, own_readings = (rows.filter(has_unit(rows, units)) for rows in (calls, readings))
+                own_readings = with_columns(own_readings, bill_rule=np.full(len(own_readings), rule, np.int8))
+                yield _Recount(
+                    [BILL_RECOUNTS[rule]], units, self._count(_in_first_scope(own_calls), own_readings).entries
+                )
 
     def _recount_without(
         self, calls: pa.Table, readings: pa.Table, scope: str, spans: Sequence[TimeSpan]
@@ -153,9 +159,11 @@ class EntryComputer:
             columns["doubts"] = count_doubted_ids(entering, requests, readings, self._window, query.grows_until)
 
         sources = self.readings.sources
-        doubted_bills = np.empty(0, np.int64)
+        doubted_bills = {}
         if roles.steps is not None:
-            doubted_bills = readings.rows[roles.steps.is_doubted]
+            units = _units(readings.table)[readings.rows[roles.steps.is_doubted]]
+            is_copy = roles.steps.is_copy[roles.steps.is_doubted]
+            doubted_bills = {BillRule.COPIES: units[~is_copy], BillRule.FURTHER_CALLS: units[is_copy]}
             readings = combine_steps(readings, roles.steps, sources[0])
         deciding = {part.name for metric in contract.all_metrics if metric.role != "other" for part in metric.parts}
         columns |= measure(
@@ -175,7 +183,7 @@ class EntryComputer:
         if query.only:
             spans = np.column_stack([aftermaths.since, aftermaths.until]).tolist()
             columns["aftermaths"] = pa.array([spans] * len(entering.positions), _SPANS)
-        return _Count(pa.table(columns), requests.doubted_units, _units(readings.table)[doubted_bills])
+        return _Count(pa.table(columns), requests.doubted_units, doubted_bills)
 
 
 def _units(rows: pa.Table) -> Integers:

@@ -9,13 +9,15 @@ import numpy.typing as npt
 
 from contracts.durations import Instant
 from sinks.formats.arrays import Integers
+from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.lake.metrics import EventName
 
 ID_RECOUNTS: Final = ("all events", "first copies", "last copies")
 """The scopes in which doubted IDs are overruled; see `unit_metrics.entries.doubted_ids`."""
 
-BILL_RECOUNT: Final = "bills as copies"
+BILL_RECOUNTS: Final = {BillRule.COPIES: "bills as copies", BillRule.FURTHER_CALLS: "bills as further calls"}
+"""The scopes in which doubted bills follow another rule."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +59,7 @@ class EntryQuery:
     @property
     def recounts(self) -> list[str]:
         """The names of the scopes that have the units of the first scope, counted in another way."""
-        return [*ID_RECOUNTS, BILL_RECOUNT, *self.outages] if self.with_recounts else []
+        return [*ID_RECOUNTS, *BILL_RECOUNTS.values(), *self.outages] if self.with_recounts else []
 
     def scopes_at(self, times: Integers) -> npt.NDArray[np.uint8]:
         """Return for each time a bit for each scope that contains it."""

@@ -210,6 +210,7 @@ def _describe_values(metric: Metric, values: Floats, ranges: EventRanges) -> Ite
             "_rating",
             np.divide(sum_ranges(values, ranges.start, ranges.stop), ranges.sizes.clip(1), dtype=np.float32),
         )
+        yield "_has_one", ranges.count(values == 1) > 0
 
 
 def _find_early(entering: FirstExposures, windows: EntryWindows) -> EventRanges:

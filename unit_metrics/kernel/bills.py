@@ -10,7 +10,8 @@ tokens, the cost stands in. Any other bill is a further call:
     200 output tokens         200 output tokens, 0.012   0.012
     200 output tokens, 0.01   50 output tokens, 0.50     0.51
 
-The last bill is *doubted*: it would look the same if it were a part of the 200 tokens. A flag's `bills` ends the doubt.
+The last bill is *doubted*: it would look the same if it were a part of the 200 tokens. So is a copy whose input
+tokens differ, since two calls may stop at the same limit. A flag's `bills` ends these doubts.
 """
 
 from enum import IntEnum
@@ -37,6 +38,7 @@ class BillRule(IntEnum):
     UNDECLARED = 0
     COPIES = 1
     FURTHER_CALLS = 2
+    MIXED = 3
 
     @classmethod
     def of(cls, declared: BillMeaning | None) -> BillRule:
@@ -76,7 +78,8 @@ class BillMatcher:
     def match(self, tokens: Floats, cost: Floats, rule: Codes) -> BillMatches:
         """Match the bills, given each outcome's usage and `BillRule`."""
         token_count, cost_count = _as_counts(tokens), _as_counts(cost / _COST_UNIT)
-        self._match_amounts(token_count, cost_count, cost, may_be_repeated=rule != BillRule.FURTHER_CALLS)
+        is_doubted = self._match_amounts(token_count, cost_count, cost, may_be_repeated=rule != BillRule.FURTHER_CALLS)
+        is_doubted &= rule[self._call] == BillRule.UNDECLARED
 
         has_usage: Booleans = (token_count > 0) | (cost_count > 0)
         own = np.flatnonzero(has_usage & ~self._is_bill)
@@ -89,12 +92,13 @@ class BillMatcher:
 
         is_copy: Booleans = rule[originals] == BillRule.COPIES
         self._call[bills[is_copy]] = originals[is_copy]
-        is_doubted = np.zeros(len(tokens), bool)
         is_doubted[bills] = rule[originals] == BillRule.UNDECLARED
         return BillMatches(self._is_bill, self._call, is_doubted)
 
-    def _match_amounts(self, tokens: Integers, cost: Integers, exact_cost: Floats, may_be_repeated: Booleans) -> None:
-        """Match bills by all their tokens, by their cost, and by their output tokens alone."""
+    def _match_amounts(
+        self, tokens: Integers, cost: Integers, exact_cost: Floats, may_be_repeated: Booleans
+    ) -> Booleans:
+        """Match bills by all their tokens, by their cost, and by their output tokens alone. Return those last bills."""
         output = tokens % _INPUT_TOKEN
         has_tokens, has_cost = tokens > 0, cost > 0
         rounded_cost = hash_rows(exact_cost.astype(np.float32).astype(np.float64))  # as another program may store it
@@ -109,9 +113,11 @@ class BillMatcher:
             (rounded_cost, cost, has_cost & has_tokens, has_cost & ~has_tokens),
             (output, output, output > 0, has_tokens),
         ):
+            was_unmatched: Booleans = np.equal(self._call, NO_CALL)
             self._match_singly(key, own & may_be_repeated, bills)
             self._match_totals(amount, own & may_be_repeated, bills, order)
             self._match_totals(amount, own & may_be_repeated, bills, -order)
+        return was_unmatched & np.not_equal(self._call, NO_CALL)
 
     def _unmatched(self, own: Booleans, bills: Booleans) -> tuple[Integers, Integers]:
         """Return the rows of some outcomes with a flag that no bill repeats yet, and of some bills that repeat none."""

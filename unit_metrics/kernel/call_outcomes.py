@@ -131,6 +131,7 @@ class TimedOutcomes(EventRows):
         matcher = BillMatcher(request, self.time, self.is_bill | is_second)
         is_bill, call, is_doubted = matcher.match(self.tokens, self.cost, self.bill_rule)
         is_ordinary = is_second & (call == NO_CALL)
+        is_doubted |= is_second & ~is_ordinary & (self.bill_rule == BillRule.UNDECLARED)  # it may be an equal call
         return BillMatches(is_bill & ~is_ordinary, np.where(is_ordinary, np.arange(len(self)), call), is_doubted)
 
     def _find_second_outcomes(self, attempt: Integers) -> Booleans:

@@ -40,7 +40,7 @@ class Steps:
     call: Integers
     """A number that an outcome shares with the bills that repeat it."""
     is_doubted: Booleans
-    """Whether the outcome counts as a further call, but may be a copy."""
+    """Whether the outcome counts as a further call but may be a copy, or the other way round."""
 
     @classmethod
     def none(cls, count: int) -> Self:
@@ -79,6 +79,10 @@ class Steps:
     @property
     def is_step(self) -> Booleans:
         return np.not_equal(self.request, NO_STEP)
+
+    @property
+    def is_copy(self) -> Booleans:
+        return self.is_bill & np.not_equal(self.call, NO_CALL)
 
     def at(self, rows: Integers | Booleans) -> Self:
         return type(self)(*(column[rows] for column in vars(self).values()))

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from contracts.durations import DAY
+from contracts.flags import Route
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.windows import MetricWindow
 from readout.observe.metrics.influential_units import InfluenceFinder
@@ -114,6 +115,11 @@ def read_calls(
         difference=read_difference(population, candidate),
         unusable=MetricStats(MetricSampler(cohort, _unusable_answers).pair(), recent=recent_unusable),
         faults=_faults_by_frequency(counts),
+        other_models={
+            name: _other_models(population, name)
+            for name, side in zip(cohort.names, counts, strict=True)
+            if side.handovers
+        },
     )
 
 
@@ -174,6 +180,19 @@ def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
     # If the route never ran, count from the flag's last call.
     used = traffic.extent(ran_route) or traffic.extent(traffic.calls > 0)
     return max(population.horizon.watermark - used.until, 0) // DAY if used else 0
+
+
+def _other_models(population: ExperimentPopulation, variation: str) -> list[str]:
+    """Return the declared names of the models that a variation has run, but only other variations declare."""
+    routes = population.history.contract.variations
+    traffic = population.history.traffic
+    ran = traffic.route.codes[
+        traffic.is_variation(variation) & population.history.is_since_start & ~traffic.is_incident
+    ]
+    models = {traffic.route.values[code][0] for code in np.unique(ran).tolist()} - {None}
+    foreign = [model for model in models if not routes[variation].accepts_model(model)]
+    declared = {name for route in routes.values() for name in (route.model_route, *route.models) if name}
+    return sorted(name for name in declared if any(map(Route(name).accepts_model, foreign)))
 
 
 def _fallbacks_and_handovers(group: UnitGroup) -> GroupValues:

@@ -46,8 +46,10 @@ def find_outages(population: ExperimentPopulation, candidate: str) -> list[TimeS
         rates = np.array([failed[:, piece].sum(axis=1) for piece in pieces]).T / np.maximum(sizes, 1)
 
         usual = np.quantile(rates[own], 0.5, weights=sizes[own], method="inverted_cdf")
-        failing = np.flatnonzero(rates[own] > np.maximum(rates[other], usual) + OUTAGE_SHARE)
-        failures = [_span_of(traffic.slot_times[pieces[number]]) for number in failing]
+        is_failing = rates[own] > np.maximum(rates[other], usual) + OUTAGE_SHARE
+        # Adjoining pieces are one failure, whose rate has changed.
+        edges = np.flatnonzero(np.diff(is_failing, prepend=False, append=False)).reshape(-1, 2).tolist()
+        failures = [_span_of(traffic.slot_times[pieces[first].start : pieces[end - 1].stop]) for first, end in edges]
         outages += _without_daily(failures, days_of_traffic=len(np.unique(traffic.slot_times[slots] // DAY)))
     return [*map(TimeSpan._make, merge_ranges(outages))]
 
