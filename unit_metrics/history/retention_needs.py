@@ -192,6 +192,7 @@ def _start_of_history(contract: Contract, first_fact: Instant | None, manifests:
     if until is None or until == MAX_TIME or not contract.history_us:
         return None
     times = [time for manifest in manifests for time in (manifest.first_windows or {}).values()]
+    times += [segment.min_event_time for manifest in manifests for segment in manifest.segments]
     files = (file for manifest in manifests for file in manifest.files if file.table == "unit_events")
     oldest = min([*times, *filter(None, (file.min_event_time for file in files))], default=until)
     return max(oldest, until - contract.history_us) if oldest < until - DAY else None
