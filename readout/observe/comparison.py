@@ -28,7 +28,6 @@ from readout.observe.traffic.exclusions import describe_exclusions
 from readout.observe.traffic.outages import find_outages, outage_scope
 from readout.observed import (
     INCIDENTS,
-    CandidateStats,
     ObservedRelease,
     metrics_by_role,
 )
@@ -37,12 +36,12 @@ from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.traces import worst_traces
 from unit_metrics.cohorts.unit_sets import UnitSet, entry_span
-from unit_metrics.cuped.assignments import read_assignments, sample_other_flags
+from unit_metrics.cuped.assignments import Assignments, read_assignments, sample_other_flags
 from unit_metrics.cuped.period import end_of_history
 from unit_metrics.cuped.values import read_histories, span_of_history
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.history import ExperimentHistory, Phase
-from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.kernel.spans import TimeSpan, enclosing_span
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import merge_all
 
@@ -71,6 +70,7 @@ def add_comparison(
     observed: ObservedRelease, population: ExperimentPopulation, metadata: FlagMetadata
 ) -> ObservedRelease:
     """Return a release with the statistics of its units. If no unit counts, its notes say where the records went."""
+    assignments = _read_assignments(population)  # first, while the snapshot's files are sure to exist
     units = population.units_by_variation()
     population.reader.progress("Computing the timeline", None)
     entered = entry_span(units.values())
@@ -103,7 +103,9 @@ def add_comparison(
         first_entry=to_datetime(entered.since),
         last_entry=to_datetime(entered.until - 1),
         data_until=min(to_datetime(_data_until(population, entered)), observed.as_of),
-        candidates=_read_candidates(population, enrolment, final_at),
+        candidates={
+            name: CandidateReader(population, name, final_at, *assignments).read() for name in population.candidates
+        },
         marks=_count_marks_by_variation(units),
         share_metrics=_share_metrics(history.contract, provisional),
         chosen_later=find_chosen_later(history, entered.since),
@@ -142,14 +144,13 @@ def select_uncompared_units(
     return {name: population.entries(since=0).units(name, PHASE_SCOPE) for name in [reference, *contract.variations]}
 
 
-def _read_candidates(
-    population: ExperimentPopulation, enrolment: TimeSpan, final_at: Instant | None
-) -> dict[str, CandidateStats]:
-    reader, contract = population.reader, population.history.contract
-    until = end_of_history(population.history) if population.histories else None
-    earlier = read_assignments(reader, span_of_history(contract, until)) if until else {}
-    others = sample_other_flags(reader, contract.flag_key, enrolment) if population.phase == "ab" else {}
-    return {name: CandidateReader(population, name, final_at, earlier, others).read() for name in population.candidates}
+def _read_assignments(population: ExperimentPopulation) -> tuple[Assignments, Assignments]:
+    """Return the variations of all flags during the units' history, and those of other flags during the test."""
+    reader, history = population.reader, population.history
+    until = end_of_history(history) if population.histories else None
+    earlier = read_assignments(reader, span_of_history(history.contract, until)) if until else {}
+    test = enclosing_span(history.spans_of_states(["ab"])) if population.phase == "ab" else None
+    return earlier, sample_other_flags(reader, history.contract.flag_key, test) if test else {}
 
 
 def _describe_lacking_final_analysis(

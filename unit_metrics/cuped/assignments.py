@@ -9,6 +9,7 @@ from typing import Final
 
 import numpy as np
 
+from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
 from sinks.formats.file_index import flag_tag
 from sinks.snapshot import LakeSnapshot, known_flag_keys, only_partitions
@@ -43,19 +44,26 @@ def sample_other_flags(reader: SnapshotReader, flag_key: str, span: TimeSpan) ->
         return {}
     snapshot = list_all_flags(reader, span).with_files_of(others)
     files = [file for file in snapshot.files if file.table != "unit_events" and file.flag_tags != flag_tag(flag_key)]
-    snapshot = replace(snapshot, files=files)
+    sample = _sample(replace(snapshot, files=files))
+    return {flag: units for flag, units in _read(reader, sample, span).items() if flag != flag_key}
+
+
+def _sample(snapshot: LakeSnapshot) -> LakeSnapshot:
+    """Return about `_SAMPLED_ROWS` rows of table files, and as many of segments."""
     partition_count = len(snapshot.manifests) * _SAMPLED_ROWS // max(snapshot.rows, 1) + 1
-    if partition_count < len(snapshot.manifests):
-        snapshot = _newest_files(only_partitions(snapshot, range(partition_count)))
-    return {flag: units for flag, units in _read(reader, snapshot, span).items() if flag != flag_key}
-
-
-def _newest_files(snapshot: LakeSnapshot) -> LakeSnapshot:
-    files = sorted(snapshot.files, key=lambda file: (file.max_event_time or 0, file.name), reverse=True)
-    newer_rows = accumulate((file.rows for file in files), initial=0)
+    snapshot = only_partitions(snapshot, range(partition_count))
+    segments = _newest(segment for _, segment in snapshot.segments)
     return replace(
-        snapshot, files=[file for file, rows in zip(files, newer_rows, strict=False) if rows < _SAMPLED_ROWS]
+        snapshot,
+        files=_newest(snapshot.files),
+        segments=[(manifest, segment) for manifest, segment in snapshot.segments if segment in segments],
     )
+
+
+def _newest[File: (FileRef, SegmentRef)](files: Iterable[File]) -> list[File]:
+    ordered = sorted(files, key=lambda file: (file.max_event_time or 0, file.name), reverse=True)
+    newer_rows = accumulate((file.rows for file in ordered), initial=0)
+    return [file for file, rows in zip(ordered, newer_rows, strict=False) if rows < _SAMPLED_ROWS]
 
 
 def _read(reader: SnapshotReader, snapshot: LakeSnapshot, span: TimeSpan) -> Assignments:

@@ -45,8 +45,7 @@ def read_once[Result](
 
 
 def _reader_of(reader: SnapshotReader, snapshot: LakeSnapshot) -> SnapshotReader:
-    since = snapshot.selection.spans[0][0] if snapshot.selection else 0
-    whole = LakePart(reader.flag.location, snapshot, since=since).select(snapshot.selection)
+    whole = LakePart(reader.flag.location, snapshot).select(snapshot.selection)
     has_same_partitions = snapshot.generation == 1
     parts = group_partitions(whole.snapshot, ROWS_PER_PART) if has_same_partitions else [whole.snapshot]
     return replace(reader, whole=whole, parts=[replace(whole, snapshot=part) for part in parts])
