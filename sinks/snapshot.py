@@ -279,7 +279,10 @@ def snapshot_of_all_flags(storage: Storage, snapshot: LakeSnapshot, span: tuple[
     is_wanted = pc.field("table").isin(["events", "unjoined", "unit_events"]) & ~pc.coalesce(
         is_outside, pc.scalar(value=False)
     )
-    files = _as_files(_list_files(storage, snapshot.manifests).filter(is_wanted))
+    try:
+        files = _as_files(_list_files(storage, snapshot.manifests).filter(is_wanted))
+    except FileNotFoundError:
+        raise FilesReplaced("a list of table files was replaced while the query ran, run it again") from None
     segments = [(manifest, segment) for manifest in snapshot.manifests for segment in manifest.segments]
     return replace(snapshot, flag=None, files=files, segments=segments, missing=()).during(TimeSelection([span]))
 
