@@ -1,7 +1,7 @@
 """The history of `evidence import --local` in a lake: the files, the options, and any unresolved questions."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, Literal
 from uuid import uuid4
 
 import msgspec
@@ -41,8 +41,8 @@ class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
     began_lake: bool = False
     """Whether the lake was empty before this import. If so, all events of the lake come from recorded imports."""
     findings: ImportFindings
-    has_corrections: bool = False
-    """Whether its rows with the unit and time of earlier rows correct those. Otherwise they are further rows."""
+    matching_rows: Literal["corrections", "further"] | None = None
+    """What its user has said of its rows with the unit and time of earlier rows."""
 
 
 def read_imports(storage: Storage) -> list[ImportRecord]:

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import msgspec
 
-from contracts.errors import SettingsError, UnreadableTable
+from contracts.errors import UnreadableTable
 from operations.importing.choices import ImportChoices
+from operations.importing.matching_rows import UnexplainedRows
 from operations.importing.spool import ImportOverlap
 from sinks.folders import Folder
 from sinks.imports import ImportRecord
@@ -52,7 +53,7 @@ class ImportHistory:
         """Return the earlier imports that `record` replaces, because it is a corrected or longer export of them.
 
         Such an import has the same file names and flags, and its time span lies within that of `record`. Raises
-        SettingsError if rows have changed, but no earlier import is covered completely, unless the user has said why
+        UnexplainedRows if rows have changed, but no earlier import is covered completely, unless the user has said why
         they `may_differ`.
         """
         same_name = [
@@ -71,7 +72,7 @@ class ImportHistory:
         if covered and (has_changed_rows or self.rebuild_obstacle(covered) is None):
             return covered
         if has_changed_rows and not may_differ:
-            raise SettingsError(
+            raise UnexplainedRows(
                 f"the lake has rows of {Path(next(iter(self.files))).name} with other values; add --replace to replace "
                 f"the earlier imports of {', '.join(record.flags)}, say what the rows are with --matching-rows, "
                 "or name another test with --flag"

@@ -25,7 +25,7 @@ from operations.importing.destinations import KafkaDestination, LocalLake
 from operations.importing.flag_choice import FlagChooser
 from operations.importing.history import ImportHistory, choices_of, distinct_files, file_digests
 from operations.importing.inputs import ImportInputs
-from operations.importing.matching_rows import MatchingRows, RowMeaning, first_match_between_files
+from operations.importing.matching_rows import MatchingRows, RowMeaning, UnexplainedRows, first_match_between_files
 from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
 from operations.importing.spool import EventSpool, ImportOverlap, SkippedRow, SpooledEvent
 from operations.importing.starter import ask_about_new_events, generate_starter, has_guesses, save_starter
@@ -130,6 +130,7 @@ class ImportJob:
         If the import replaces earlier imports, the local lake is rebuilt instead.
         """
         self._inherit_options()
+        self._inherit_answer()
         with scratch_database() as connection:
             connection.execute(f"SET memory_limit = '{_SCRATCH_MEMORY_LIMIT}'; SET threads = 2")
             spool = EventSpool(connection)
@@ -154,6 +155,8 @@ class ImportJob:
             if not outdated:
                 if matches and rows:
                     self._settle_matches(matches, rows)
+                elif self._request.matching_rows == "corrections":
+                    self._dialogue.note("No row is corrected. A row with its first values undoes no correction.")
                 self._result.known_events = overlap.known
                 self._write(plan, spool, record, connection)
                 return self._result
@@ -175,6 +178,12 @@ class ImportJob:
             self._dialogue.note(f"Using the options of the previous import: {options}")
         choices = replace(choices, single_look=choices.single_look or requested.single_look)
         self._request = replace(self._request, flag_key=_request_of(record).flag_key, choices=choices)
+
+    def _inherit_answer(self) -> None:
+        """Take matching rows for what the user has called them before, if the files are unchanged."""
+        record = self._history.latest_of_same_files(self._request.flag_key)
+        if record and record in self._history.same_content and self._request.matching_rows is None:
+            self._request = replace(self._request, matching_rows=record.matching_rows)
 
     def _resolve_questions(self, inputs: ImportInputs, flag_choice: FlagChooser) -> ImportPlan:
         """Ask questions until the user stops answering. Raises an error if an open question blocks the import."""
@@ -277,14 +286,14 @@ class ImportJob:
         return MatchingRows(spool, self._destination.published(book, *spool.span()))
 
     def _settle_matches(self, matches: MatchingRows, rows: Sequence[BadRow]) -> None:
-        """Make corrections of these rows if the user has said so. Otherwise name them, and raise SettingsError."""
+        """Make corrections of these rows if the user has said so. Otherwise name them, and raise an error."""
         if self._request.matching_rows is None:
             lines = [*map(str, rows[:_MAX_NAMED_ROWS])]
             if len(rows) > _MAX_NAMED_ROWS:
                 lines.append(f"… and {len(rows) - _MAX_NAMED_ROWS:,} more")
             self._dialogue.note("\n".join(lines))
             others = f", like {count_of(len(rows) - 1, 'more row')}" if len(rows) > 1 else ""
-            raise SettingsError(
+            raise UnexplainedRows(
                 f"{rows[0].file}:{rows[0].line}: this row was published with other values{others}. Nothing was "
                 "imported; add --matching-rows corrections to replace the earlier values, or --matching-rows further "
                 "to count both"
@@ -316,7 +325,7 @@ class ImportJob:
                         without_questions = replace(self._dialogue, ask=ImportDialogue().ask)
                         result = ImportJob(settings, request, without_questions, is_rebuild=True).run()
                     elif record not in outdated:
-                        ImportJob(settings, _request_of(record), ImportDialogue(), is_rebuild=True).run()
+                        self._repeat(record, settings)
         except BaseException:
             # The old lake stays, so restore the generated flag files that the rebuild has rewritten.
             for contract in starters:
@@ -324,6 +333,20 @@ class ImportJob:
             raise
         result.replaced = sorted({name for record in outdated for name in record.files})
         return result
+
+    def _repeat(self, record: ImportRecord, settings: Settings) -> None:
+        """Import earlier files into the rebuilt lake. They may still have a row that this import has changed."""
+        request = _request_of(record)
+        if request.matching_rows is None and self._request.matching_rows == "further":
+            request = replace(request, matching_rows="further")
+        try:
+            ImportJob(settings, request, ImportDialogue(), is_rebuild=True).run()
+        except UnexplainedRows:
+            raise SettingsError(
+                f"the lake also has {next(iter(record.files))}, whose rows share a unit and time with other rows, but "
+                "not their values. Nothing was imported; correct that file too and import all files with --replace, "
+                "or add --matching-rows further to count both"
+            ) from None
 
     def _fill_spool(self, plan: ImportPlan, spool: EventSpool) -> None:
         """Add the tables' events and the placeholders of skipped rows to the spool.
@@ -366,7 +389,7 @@ class ImportJob:
             span=span,
             began_lake=self._lake is not None and self._lake.is_empty,
             findings=self._result.findings,
-            has_corrections=self._request.matching_rows == "corrections",
+            matching_rows=self._request.matching_rows,
         )
 
     def _write(
@@ -441,7 +464,6 @@ class ImportJob:
 def _request_of(record: ImportRecord) -> ImportRequest:
     """Return the request that repeats an earlier import."""
     flag_key = record.flags[-1] if record.flags else None
-    meaning: RowMeaning = "corrections" if record.has_corrections else "further"
     return ImportRequest(
-        [*record.files], local=True, flag_key=flag_key, choices=choices_of(record), matching_rows=meaning
+        [*record.files], local=True, flag_key=flag_key, choices=choices_of(record), matching_rows=record.matching_rows
     )

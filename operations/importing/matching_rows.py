@@ -11,6 +11,7 @@ from typing import Final, Literal
 import pyarrow as pa
 
 from contracts.durations import MINUTE, Instant
+from contracts.errors import SettingsError
 from contracts.wire.markers import VERSION_MARKER
 from operations.importing.spool import EVENT_KEY, EventSpool
 from unit_metrics.files.delimited import BadRow
@@ -24,6 +25,10 @@ _IS_DERIVED: Final = rf"(regexp_matches(identity, {_ROW_ID}) OR regexp_matches(i
 _COLUMNS: Final = f"""kind, {_NAME} AS name, unit_id, time, {EVENT_KEY} AS key, {_IS_DERIVED} AS is_derived,
     nullif(regexp_extract(identity, {_ROW_ID}), '') AS row_id"""
 _CALL: Final = "row(variation, model_route, coalesce(failed, false))"
+
+
+class UnexplainedRows(SettingsError):
+    """An import has rows that may count earlier rows again, and its user has not said what they are."""
 
 
 def first_match_between_files(spool: EventSpool) -> BadRow | None:

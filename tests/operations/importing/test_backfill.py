@@ -210,3 +210,33 @@ def test_a_corrected_row_is_named_if_a_pattern_also_matches_the_earlier_file(use
         imports(files, "x")
     imports(files, "first_import")
     assert any("tuesday.csv:2" in note and "Both count" in note for note in user.notes)
+
+
+@pytest.mark.nightly
+def test_a_rebuild_does_not_count_a_corrected_row_besides_its_copy_in_a_later_file(user):
+    imports = partial(user.imports, flag="x")
+    imports("monday.csv", *TIMED[:20])
+    imports("tuesday.csv", *TIMED[15:])
+    total = sum(row["cost"] for row in TIMED)
+
+    user.save("monday.csv", *TIMED[:17], TIMED[17] | {"cost": 1000}, *TIMED[18:20])
+    for answer in (None, "corrections"):
+        with pytest.raises(SettingsError, match=r"also has .*tuesday\.csv.*--replace"):
+            imports("monday.csv", matching=answer)
+    assert user.query("SELECT sum(cost) FROM units_x") == [(total,)]
+
+    imports("monday.csv", matching="further")
+    assert user.query("SELECT sum(cost) FROM units_x") == [(total + 1000,)]
+
+
+@pytest.mark.nightly
+def test_a_file_of_corrections_keeps_its_answer_and_says_if_it_corrects_nothing(user):
+    imports = partial(user.imports, flag="x")
+    imports("monday.csv", *TIMED[:20])
+    imports("tuesday.csv", TIMED[5] | {"cost": 100}, *TIMED[20:], matching="corrections")
+    imports("tuesday.csv")
+    imports("monday.csv", *TIMED[:21])  # rebuilds the lake
+    assert user.query("SELECT sum(cost) FROM units_x") == [(sum(row["cost"] for row in TIMED) - 6 + 100,)]
+
+    imports("wednesday.csv", TIMED[5], matching="corrections")
+    assert any("No row is corrected" in note for note in user.notes)
