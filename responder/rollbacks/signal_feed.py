@@ -4,7 +4,6 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -37,7 +36,8 @@ class SignalFilter:
     from before the move: a copy has left production's topics.
 
     What a signal or our lake does not tell counts as ours, so that no rollback is lost. For the copy of a stop, only
-    the topics decide, since our lake may have replaced its lake.
+    the topics decide, since our lake may have replaced its lake. Only our lake can tell a move from a copy, so a signal
+    with our ID and other topics waits while the lake does not answer.
     """
 
     def __init__(self, settings: Settings, storage: Storage) -> None:
@@ -46,15 +46,20 @@ class SignalFilter:
         self._deadline = CallDeadline()
         self._logged: set[str] = set()
         self._history: dict[str, Instant | None] | None = None
+        self._waiting: list[Signal] = []
         self.lake_id: str | None = None
 
     def keep_own(self, signals: list[Signal]) -> list[Signal]:
         """Return the signals of our lake, and log each other origin once."""
-        with suppress(EvidenceError):
+        signals, self._waiting = [*self._waiting, *signals], []
+        try:
             if self.lake_id is None or any(map(self._other_origin, signals)):  # a new lake may have replaced ours
                 self.lake_id = self._deadline.call(partial(read_lake_id, self._storage))
             if any(_topics_of(signal).difference(self._settings.topics) for signal in signals):
                 self._history = self._deadline.call(partial(read_topic_history, self._storage))
+        except EvidenceError:
+            self._waiting = [signal for signal in signals if self._is_undecided(signal)]
+            signals = [signal for signal in signals if not self._is_undecided(signal)]
 
         for origin in {*map(self._other_origin, signals)} - {"", *self._logged}:
             self._logged.add(origin)
@@ -65,6 +70,9 @@ class SignalFilter:
                 self._settings.signals_topic,
             )
         return [signal for signal in signals if not self._other_origin(signal)]
+
+    def _is_undecided(self, signal: Signal) -> bool:
+        return self.lake_id is not None and signal.lake_id == self.lake_id and bool(self._other_origin(signal))
 
     def _other_origin(self, signal: Signal) -> str:
         """Describe where a signal comes from; return an empty string if it is ours."""

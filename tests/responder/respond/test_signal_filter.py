@@ -3,6 +3,7 @@
 import pytest
 
 from contracts.durations import HOUR
+from contracts.errors import StorageUnavailable
 from responder.rollbacks.signal_feed import SignalFilter
 from runtime.settings import Settings
 from signals.signal import OffsetRange
@@ -43,3 +44,22 @@ def test_former_topics_are_ours_only_until_the_move(world):
     assert is_own(world, "new.", "new.exposures", "guardrails", AFTER)
     assert is_own(world, "new.", "exposures", "guardrails", BEFORE)
     assert not is_own(world, "new.", "exposures", "guardrails", AFTER)  # production, as its copy sees it
+
+
+@pytest.mark.parametrize(("topic", "count"), [("new.exposures", 1), ("staging.exposures", 0)])
+def test_a_signal_of_other_topics_waits_for_a_lake_that_does_not_answer(world, monkeypatch, topic, count):
+    def fail(_name):
+        raise StorageUnavailable("no answer")
+
+    signal = SIGNAL.with_evidence(offsets=()).model_copy(update={"lake_id": "lake", "exposures_topic": topic})
+    usual = signal.model_copy(update={"exposures_topic": "exposures"})
+    own = SignalFilter(Settings(), world.storage)
+    own.keep_own([])
+    world.replace_cluster(1, mirror=True, prefix="new.")
+    world.adoption().apply()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(world.storage, "read", fail)
+        assert own.keep_own([signal, usual]) == [usual]
+    assert own.keep_own([]) == [signal] * count
+    assert own.keep_own([]) == []
