@@ -2,6 +2,7 @@
 
 The signal must still end the child. Python runs a handler only when the main thread returns from C code, which may be
 never. So a thread learns of the signal through a socket, sends the events, and ends the process if the handler has not.
+Neither runs while C code holds the GIL.
 """
 
 import logging
