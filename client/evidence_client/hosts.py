@@ -6,13 +6,13 @@ wrapped.
 """
 
 import functools
+import logging
 import sys
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from evidence_client.imports import ImportWatch
-from evidence_client.termination import send_before_sigterm
 
 
 class SendsAtShutdown(Protocol):
@@ -31,9 +31,17 @@ def notify_of_shutdown(sender: SendsAtShutdown) -> None:
     _servers.check()
 
 
-def notify_of_termination(timeout: float) -> None:
-    """In a child of `multiprocessing`, call all senders at SIGTERM. They get `timeout` seconds."""
-    send_before_sigterm(_notify_senders, timeout)
+def warn_of_termination() -> None:
+    """Say how a daemonic child of `multiprocessing`, such as a pool's, keeps its events.
+
+    A handler for SIGTERM could send them. But it would keep a child alive that is stuck in C code with the GIL.
+    """
+    processes = sys.modules.get("multiprocessing.process")
+    if processes and processes.current_process().daemon:
+        logging.getLogger("evidence_client").warning(
+            "queued events are lost if this process is terminated, as when `with Pool():` ends; "
+            "call pool.close() and pool.join() before that, or evidence.flush() at the end of each task"
+        )
 
 
 def call_blocking[Result](function: Callable[[], Result]) -> Result:

@@ -24,7 +24,7 @@ from confluent_kafka import Message as Record
 
 from evidence_client.events import Kind, Message
 from evidence_client.forks import awaited_before_fork, reset_after_fork
-from evidence_client.hosts import call_blocking, notify_of_shutdown, notify_of_termination
+from evidence_client.hosts import call_blocking, notify_of_shutdown, warn_of_termination
 from evidence_client.publisher import Counts, DeliveryLedger, DropReason, Loss, Publisher, SkipReason
 
 log = logging.getLogger("evidence_client")
@@ -272,7 +272,7 @@ class KafkaPublisher(Publisher):
             # Child processes of `multiprocessing` do not run atexit handlers, so they need a finalizer.
             if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
                 multiprocessing.Finalize(None, self.close, (self._exit_timeout,), exitpriority=0)
-                notify_of_termination(self._exit_timeout + 2 * END_S)
+                warn_of_termination()
 
     def _drop_queued(self) -> None:
         """Drop the queued events if no thread could ever be started."""

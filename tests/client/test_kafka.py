@@ -637,50 +637,23 @@ def test_children_of_multiprocessing_send_their_events_at_exit(topics: Topics) -
     assert numbers(topics, 101) == [0, *range(1_000, 1_050), *range(2_000, 2_050)]
 
 
-def test_a_pool_that_terminates_its_children_loses_no_event(topics: Topics) -> None:
-    program = """
-        import multiprocessing
+@pytest.mark.parametrize(
+    ("after_task", "after_all"), [("publisher.flush(60)", "pass"), ("pass", "pool.close(), pool.join()")]
+)
+def test_a_pools_child_is_told_how_to_keep_its_events(topics: Topics, after_task: str, after_all: str) -> None:
+    program = f"""
+        import logging, multiprocessing, signal
+        logging.basicConfig(stream=sys.stdout)
         def work(number):
             publisher.publish(message(number))
-        with multiprocessing.get_context("fork").Pool(2) as pool:
+            {after_task}
+            assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+        with multiprocessing.get_context("fork").Pool(1) as pool:
             pool.map(work, range(10))
+            {after_all}
     """
-    run_program(program, topics)
+    assert run_program(program, topics).count("call pool.close() and pool.join() before that") == 1
     assert numbers(topics, 10) == list(range(10))
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize(
-    ("before", "after", "exit_code"),
-    [
-        ("pass", "time.sleep(600)", -15),
-        ("pass", "hashlib.pbkdf2_hmac('sha512', b'', b'', 2**31 - 1)", 143),
-        ("signal.signal(15, lambda *_: sys.exit(7))", "time.sleep(600)", 7),
-        ("pass", "signal.signal(15, lambda *_: sys.exit(7)); ready.set(); time.sleep(600)", 7),
-    ],
-    ids=["idle", "in C code", "earlier handler", "later handler"],
-)
-def test_sigterm_still_ends_a_child_or_calls_its_handler(
-    topics: Topics, before: str, after: str, exit_code: int
-) -> None:
-    program = f"""
-        import hashlib, multiprocessing, signal
-        context = multiprocessing.get_context("fork")
-        ready = context.Event()
-        def work():
-            {before}
-            publisher.publish(message(1))
-            threading.Timer(1, ready.set).start()
-            {after}
-        child = context.Process(target=work)
-        child.start()
-        ready.wait()
-        child.terminate()
-        child.join()
-        print(child.exitcode)
-    """
-    assert run_program(program, topics) == f"{exit_code}\n"
-    assert numbers(topics, 1) == [1]
 
 
 @pytest.mark.parametrize("acknowledged", [1, 0], ids=["broker", "no broker"])
