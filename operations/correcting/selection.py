@@ -7,6 +7,8 @@ from typing import Any
 import pyarrow as pa
 
 from contracts.durations import Instant
+from contracts.events import UNASSIGNED_EVENT
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.times import format_time
 from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_microseconds
 
@@ -23,6 +25,12 @@ class OutcomeSelection:
     variations: Sequence[str] = ()
     attributes: Mapping[str, str] = field(default_factory=dict)
 
+    @property
+    def event_names(self) -> Sequence[str]:
+        """The selected names. A request without a variation is a call outcome too, unless `flags` are given."""
+        has_all_calls = DEFAULT_CALL_EVENT in self.events and not self.flags
+        return [*self.events, UNASSIGNED_EVENT] if has_all_calls else self.events
+
     def matches(self, outcomes: pa.Table) -> Booleans:
         """Return which outcomes meet all criteria."""
         is_match = self.matches_except_attributes(outcomes)
@@ -33,7 +41,7 @@ class OutcomeSelection:
     def matches_except_attributes(self, outcomes: pa.Table) -> Booleans:
         time = to_microseconds(outcomes["event_time"])
         is_match = (time >= self.since) & (time < self.until)
-        for column, names in (("event", self.events), ("flag_key", self.flags), ("variation", self.variations)):
+        for column, names in (("event", self.event_names), ("flag_key", self.flags), ("variation", self.variations)):
             if names:
                 is_match &= DictionaryColumn.encode(outcomes[column]).where(names.__contains__)
         return is_match

@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from contracts.dead_letters import CORRECTED_HEADER
 from contracts.errors import SettingsError, TopicsUnfit
+from contracts.events import UNASSIGNED_EVENT, UnassignedRequest
 from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.text.lookalikes import closest_name
@@ -17,6 +18,7 @@ from contracts.wire.markers import CORRECTED_MARKER, VERSION_MARKER
 from contracts.wire.partitioners import murmur2_partition
 from contracts.wire.positions import PositionSet, format_position
 from contracts.wire.spellings import call_field
+from operations.correcting.changes import OutcomeFields
 from operations.correcting.decisions import CorrectionDecision, CorrectionJudge
 from operations.correcting.selection import OutcomeSelection
 from operations.correcting.stored import StoredOutcome, StoredOutcomes, next_version, read_outcomes
@@ -38,6 +40,10 @@ Publish = Callable[[Sequence[SyntheticMessage]], object]
 """Returns once the brokers have acknowledged all messages, or raises KafkaUnavailable."""
 
 _BATCH_OUTCOMES: Final = 10_000  # each batch takes two writes to the ledger
+
+_REQUEST_BOOLEANS: Final = frozenset(
+    info.alias or name for name, info in UnassignedRequest.model_fields.items() if info.annotation == bool | None
+)
 
 _encode: Final = msgspec.json.Encoder(order="sorted").encode
 """Gives a correction the same bytes in each run, so that it counts once even without an ID."""
@@ -117,9 +123,7 @@ class CorrectionSession:
         counted = [outcome.records[-1] for outcome in outcomes]
         decisions = [*map(judge.decide, outcomes)]
         values = {
-            index: _encode(
-                decision.fields | {VERSION_MARKER: next_version(counted[index].version), CORRECTED_MARKER: 1}
-            )
+            index: _encode_correction(decision.fields, next_version(counted[index].version))
             for index, decision in enumerate(decisions)
             if decision.fields is not None
         }
@@ -204,3 +208,10 @@ class CorrectionSession:
         if any(topic.name != self._topic or not topic.is_topic(topic_id) for topic in topics.values()):
             raise TopicsUnfit(f"the lake does not read {self._topic} on these brokers; use the settings of its workers")
         return TopicEnds(topic_id, {partition: topic.next_offset for partition, topic in topics.items()})
+
+
+def _encode_correction(fields: OutcomeFields, version: float) -> bytes:
+    """Return the record. A request without a variation gets its booleans back, which the lake stores as numbers."""
+    if fields["event"] == UNASSIGNED_EVENT:
+        fields = fields | {name: fields[name] > 0 for name in _REQUEST_BOOLEANS.intersection(fields)}
+    return _encode(fields | {VERSION_MARKER: version, CORRECTED_MARKER: 1})

@@ -143,7 +143,7 @@ def read_outcomes(lake: str, selection: OutcomeSelection) -> StoredOutcomes:
 
 
 def _read_records(lake: str, selection: OutcomeSelection, since: Instant) -> pa.Table:
-    parameters = {"events": [*selection.events], "since": selection.since, "until": selection.until}
+    parameters = {"events": [*selection.event_names], "since": selection.since, "until": selection.until}
     with closing(connect(lake, flag_views=False, records_since=since)) as connection, translated_errors(lake):
         return connection.sql(_VERSIONS_QUERY, params=parameters).to_arrow_table().combine_chunks()
 

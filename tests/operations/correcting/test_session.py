@@ -2,15 +2,18 @@
 
 import json
 
+import jsonschema
 import pytest
 
 from contracts.durations import HOUR
 from contracts.errors import EvidenceError, KafkaUnavailable, SettingsError
+from contracts.events import UNASSIGNED_EVENT
 from contracts.flags import ContractBook
 from operations.correcting.changes import parse_changes
 from operations.correcting.selection import OutcomeSelection
 from operations.correcting.session import CorrectionSession
 from operations.forget.request import ErasureRequest
+from operations.schemas import unassigned_request_schema
 from runtime.settings import Settings
 from sinks.correction_ledger import read_corrections
 from sinks.views import connect
@@ -184,6 +187,38 @@ def test_only_selected_outcomes_are_corrected(scene, criteria, expected):
     )
     scene.correct(**criteria)
     assert scene.costs() == [1 if unit in expected else 100 for unit in "abcdef"]
+
+
+@pytest.mark.parametrize(
+    ("criteria", "expected"),
+    [
+        ({"events": ["ai_model_call"]}, "abc"),
+        ({"events": ["ai_model_call"], "flags": ["route"]}, "a"),
+        ({"events": ["ai_model_call"], "flags": [""]}, "b"),
+        ({"events": [UNASSIGNED_EVENT]}, "c"),
+        ({"events": ["done"]}, "d"),
+    ],
+)
+def test_call_outcomes_include_requests_without_a_variation_unless_a_flag_is_named(scene, criteria, expected):
+    scene.publish(
+        unit_event("a", 10.5, "ai_model_call", cost=100, flagKey="route", variation="control"),
+        unit_event("b", 10.5, "ai_model_call", cost=100),
+        unit_event("c", 10.5, UNASSIGNED_EVENT, cost=100),
+        paid("d"),
+    )
+    scene.correct(**criteria)
+    assert scene.costs() == [1 if unit in expected else 100 for unit in "abcd"]
+
+
+def test_a_corrected_request_without_a_variation_meets_its_schema(scene):
+    booleans = {"failed": True, "fallbackUsed": False, "evidence.gateway": True}
+    scene.publish(unit_event("a", 10.5, UNASSIGNED_EVENT, cost=100, eventId="a", **booleans))
+    assert scene.correct() == {"send": 1}
+
+    correction = json.loads(scene.lab.logs["outcomes"][-1])
+    jsonschema.validate(correction, unassigned_request_schema())
+    assert correction.items() >= booleans.items()
+    assert scene.costs() == [1]
 
 
 def test_an_outcome_is_corrected_under_all_of_its_flags(scene):
