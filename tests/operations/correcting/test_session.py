@@ -343,7 +343,7 @@ def test_the_correction_of_an_outcome_without_an_exposure_is_no_dead_letter(scen
 
 def test_outcomes_that_cannot_be_corrected_are_named(scene):
     scene.publish(
-        paid("fine"),
+        paid("fine", 1e-290),
         *(paid("twins", cost, eventId=None) for cost in (100, 200)),
         paid("timed", eventId=None, **version(1.8e15)),
         unit_event("row", 10.5, cost=100, eventId="7", **version(1.8e15), **{"evidence.sequence": 1}),
