@@ -29,7 +29,7 @@ from unit_metrics.views import read_experiment
 
 pytestmark = pytest.mark.slow
 
-LATER_VISITS = metric("cost", "mean", "each", "decrease", "7d", minimumWindow="1h")
+LATER_VISITS = metric("cost", "mean", "each", "decrease", "30h", minimumWindow="1h")
 RATING = metric("stars", "mean", "mean", "increase", "1d", event="rated")
 OWN_METRICS = {name: METRICS[name] for name in ("solved", "cost", "latency")} | {"later": LATER_VISITS, "stars": RATING}
 
@@ -191,7 +191,7 @@ class Rounds:
 
     def retention(self):
         now = to_microseconds(at(self.play.now))
-        policy = RetentionPolicy(events=round(self.play.now - 1) * DAY)
+        policy = RetentionPolicy(events=round((self.play.now - 1) * DAY))
         enforcer = RetentionEnforcer(self.play.storage, policy, clock=lambda: now, new_id=self.play.lab.new_id)
         enforcer.expire(self.play.lab.writer(self.play.storage).base)
 
@@ -251,6 +251,10 @@ def test_a_repeated_readout_equals_a_fresh_one(tmp_path, directory, monkeypatch,
         assert_equals_fresh(rounds.play, with_ids=seed % 3 == 1)
         assert stored_files(directory)
 
+    [manifest] = newest_manifests(rounds.play.storage)
+    assert manifest.totals["unjoined.duplicate"] > 0
+    assert {removal.rule for removal in manifest.removals} == {"forget", "EVIDENCE_KEEP_EVENTS"}
+
 
 @pytest.fixture
 def play(tmp_path):
@@ -299,7 +303,7 @@ def test_a_segment_loses_the_events_that_a_close_has_decided(play, directory, co
     play.work()
     repeat(play)
     segments = {segment.name for segment in newest_manifests(play.storage)[0].segments}
-    play.call(1.05, "new", "control")
+    play.call(0.5 + 20 * MINUTE, "new", "control")
     play.work()
     [manifest] = newest_manifests(play.storage)
     assert manifest.totals["joined"] > 0
