@@ -160,8 +160,8 @@ def test_the_parts_together_do_what_the_whole_run_does(commands_of):
 
 
 @pytest.mark.parametrize("part", [[], *([part] for part in Part)], ids=str)
-def test_a_commit_leaves_out_only_the_nightly_tests(commands_of: Callable[..., set[str]], part: list[str]) -> None:
-    everything = commands_of("all", *part)
+def test_a_commit_leaves_out_only_the_nightly_work(commands_of: Callable[..., set[str]], part: list[str]) -> None:
+    everything = commands_of("all", *part) - {"make bench-small"}
     assert commands_of(*part) == {f"{call} SELECTION=commit" if "test-slow" in call else call for call in everything}
 
 
@@ -170,7 +170,7 @@ def test_a_commit_leaves_out_only_the_nightly_tests(commands_of: Callable[..., s
     [
         (Part.QUICK, {"make test", "make newest", "make site"}),
         (Part.COMPUTE, {"make test-slow PART=compute"}),
-        (Part.BROKERS, {FETCH_KAFKA, "make test-slow PART=brokers"}),
+        (Part.BROKERS, {FETCH_KAFKA, "make test-slow PART=brokers", "make bench-small"}),
     ],
 )
 def test_a_part_installs_only_its_own_tools(commands_of, part, commands):

@@ -232,7 +232,9 @@ HAPPENINGS = (
 )
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (1, 2))])
+@pytest.mark.nightly
+@pytest.mark.timeout(1_200)
+@pytest.mark.parametrize("seed", range(3))
 def test_a_repeated_readout_equals_a_fresh_one(tmp_path, directory, monkeypatch, seed):
     monkeypatch.setattr("unit_metrics.lake.pieces.MIN_PIECE_ROWS", 100)
     monkeypatch.setattr("unit_metrics.lake.segment_rows._MAX_SMALL_BYTES", 0 if seed % 2 == 0 else 20_000)
