@@ -29,7 +29,7 @@ from unit_metrics.views import read_experiment
 
 pytestmark = pytest.mark.slow
 
-LATER_VISITS = metric("cost", "mean", "each", "decrease", "7d", minimumWindow="1h")
+LATER_VISITS = metric("cost", "mean", "each", "decrease", "30h", minimumWindow="1h")
 RATING = metric("stars", "mean", "mean", "increase", "1d", event="rated")
 OWN_METRICS = {name: METRICS[name] for name in ("solved", "cost", "latency")} | {"later": LATER_VISITS, "stars": RATING}
 
@@ -191,7 +191,7 @@ class Rounds:
 
     def retention(self):
         now = to_microseconds(at(self.play.now))
-        policy = RetentionPolicy(events=round(self.play.now - 1) * DAY)
+        policy = RetentionPolicy(events=round((self.play.now - 1) * DAY))
         enforcer = RetentionEnforcer(self.play.storage, policy, clock=lambda: now, new_id=self.play.lab.new_id)
         enforcer.expire(self.play.lab.writer(self.play.storage).base)
 
@@ -232,7 +232,9 @@ HAPPENINGS = (
 )
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (1, 2))])
+@pytest.mark.nightly
+@pytest.mark.timeout(1_200)
+@pytest.mark.parametrize("seed", range(3))
 def test_a_repeated_readout_equals_a_fresh_one(tmp_path, directory, monkeypatch, seed):
     monkeypatch.setattr("unit_metrics.lake.pieces.MIN_PIECE_ROWS", 100)
     monkeypatch.setattr("unit_metrics.lake.segment_rows._MAX_SMALL_BYTES", 0 if seed % 2 == 0 else 20_000)
@@ -250,6 +252,10 @@ def test_a_repeated_readout_equals_a_fresh_one(tmp_path, directory, monkeypatch,
         rounds.play.work(close=rounds.chance.random() < 0.6)
         assert_equals_fresh(rounds.play, with_ids=seed % 3 == 1)
         assert stored_files(directory)
+
+    [manifest] = newest_manifests(rounds.play.storage)
+    assert manifest.totals["unjoined.duplicate"] > 0
+    assert {removal.rule for removal in manifest.removals} == {"forget", "EVIDENCE_KEEP_EVENTS"}
 
 
 @pytest.fixture
@@ -299,7 +305,7 @@ def test_a_segment_loses_the_events_that_a_close_has_decided(play, directory, co
     play.work()
     repeat(play)
     segments = {segment.name for segment in newest_manifests(play.storage)[0].segments}
-    play.call(1.05, "new", "control")
+    play.call(0.5 + 20 * MINUTE, "new", "control")
     play.work()
     [manifest] = newest_manifests(play.storage)
     assert manifest.totals["joined"] > 0
