@@ -64,7 +64,10 @@ def plan(
         figures, summaries={**figures.summaries, **baselines}, units_a_day=units_a_day or figures.units_a_day
     )
     if not figures.summaries:
-        raise SettingsError(f"the lake has no figures of {flag} yet; give control's value, such as --baseline 64%")
+        raise SettingsError(
+            f"the lake has no figures of {flag} yet, as they need control's calls under that flag; give "
+            "control's value, such as --baseline 64%"
+        )
     result = compute_plan(contract, figures, change)
     if change and not any(metric.change == change and metric.control is not None for metric in result.metrics):
         raise SettingsError("--detect in points applies to shares, and no metric is known to be one; write it as 10%")

@@ -272,13 +272,13 @@ def select_tables(storage: Storage, selection: TableSelection) -> LakeSnapshot:
     return LakeSnapshot(selection.flag, manifests, (), files, (), missing, _count_unaccounted(manifests, listed))
 
 
-def snapshot_of_all_flags(storage: Storage, snapshot: LakeSnapshot, span: tuple[Instant, Instant]) -> LakeSnapshot:
-    """Return the files that a flag's manifests have for the valid events of a span, with any flag or without one."""
+def snapshot_of_all_flags(
+    storage: Storage, snapshot: LakeSnapshot, span: tuple[Instant, Instant], tables: Collection[str]
+) -> LakeSnapshot:
+    """Return the segments, and the files of some tables, that a flag's manifests have for any records of a span."""
     since, until = span
     is_outside = (pc.field("min_event_time") >= until) | (pc.field("max_event_time") < since)
-    is_wanted = pc.field("table").isin(["events", "unjoined", "unit_events"]) & ~pc.coalesce(
-        is_outside, pc.scalar(value=False)
-    )
+    is_wanted = pc.field("table").isin([*tables]) & ~pc.coalesce(is_outside, pc.scalar(value=False))
     try:
         files = _as_files(_list_files(storage, snapshot.manifests).filter(is_wanted))
     except FileNotFoundError:

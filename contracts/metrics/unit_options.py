@@ -12,8 +12,8 @@ from contracts.durations import DAY, Duration, parse_duration
 DEFAULT_HISTORY: Final = 14 * DAY
 MAX_HISTORY: Final = 90 * DAY
 
-IMPORTED_HISTORY_SUFFIX: Final = ".before"
-"""Follows the name of an outcome that `evidence import --before` has made. Only the history reads such an outcome."""
+IMPORTED_HISTORY_MARK: Final = ".before."
+"""Stands between a metric's event and its flag in the name of an outcome from `evidence import --before`."""
 
 _PERCENTILE: Final = r"p([5-9][0-9](?:\.[0-9]{1,4})?)"
 

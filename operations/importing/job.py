@@ -17,6 +17,7 @@ from contracts.flag_files.generated import is_unedited
 from contracts.flags import Contract, ContractBook
 from contracts.text.formatting import count_of
 from contracts.text.one_line import shorten
+from contracts.times import MAX_TIME
 from contracts.wire.columns import Kind
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from operations.importing import replacing
@@ -355,6 +356,13 @@ class ImportJob:
         """
         for table in plan.tables:
             table.spool(spool, lambda row: self._skip(row, self._result.flags[-1]), self._result.bad_cells.append)
+        if self._request.choices.before:
+            others = [
+                record
+                for record in self._history.of_flags(self._result.flags)
+                if record not in self._history.same_content
+            ]
+            spool.date_histories(min((record.span[0] for record in others), default=MAX_TIME))
         if not spool.count():
             reasons = [str(skipped.row) for skipped, _ in self._skipped.values()]
             hint = f"; {reasons[0]}" if reasons else ""

@@ -12,7 +12,8 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import Duration, Instant
+from contracts.durations import MINUTE, Duration, Instant
+from contracts.metrics.unit_options import IMPORTED_HISTORY_MARK
 from contracts.times import MAX_TIME, MIN_TIME, format_time
 from contracts.wire.columns import KINDS, Kind
 from contracts.wire.markers import VERSION_MARKER
@@ -110,6 +111,20 @@ class EventSpool:
     def add_query(self, query: str) -> None:
         """Add the result of a query that has the fields of `SpooledEvent` as columns, in the same order."""
         self.connection.execute(f"INSERT INTO spool {query}")
+
+    def date_histories(self, before: Instant) -> None:
+        """Give the outcomes of --before, of all files, one time that precedes all their rows and `before`."""
+        is_history = (
+            f"flag_key IS NULL AND starts_with(identity, 'before-') AND contains(event, '{IMPORTED_HISTORY_MARK}')"
+        )
+        [(first,)] = self.connection.sql(f"SELECT min(time) FROM spool WHERE {is_history}").fetchall()
+        if first is not None:
+            time = min(first, before - MINUTE)
+            patch = f"""'{{"timestamp": "{format_time(time)}"}}'"""
+            self.connection.execute(
+                f"UPDATE spool SET time = {time}, value = encode(json_merge_patch(decode(value), {patch})::TEXT) "
+                f"WHERE {is_history}"
+            )
 
     def count(self, condition: str = "event IS NOT NULL") -> int:
         """Count the rows that meet an SQL condition; by default all events, without placeholders for skipped rows."""

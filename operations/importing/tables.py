@@ -14,7 +14,7 @@ from typing import Any, Final
 from contracts.durations import DAY, Instant
 from contracts.errors import SettingsError
 from contracts.flags import Contract, Metric, unit_kind
-from contracts.metrics.unit_options import IMPORTED_HISTORY_SUFFIX
+from contracts.metrics.unit_options import IMPORTED_HISTORY_MARK
 from contracts.text.one_line import shorten
 from contracts.times import format_time, parse_time
 from contracts.wire.columns import Kind
@@ -324,8 +324,8 @@ class TableImport:
         return f"row_id || '-' || left(md5({literal(event)}), 8)"
 
     def _history_query(self, metric: Metric, cell: str) -> str:
-        """Return the query of one outcome without a flag for each unit, dated a day before the test."""
-        event = literal(metric.event + IMPORTED_HISTORY_SUFFIX)
+        """Return the query of one outcome without a flag for each unit, dated a day before the table."""
+        event = literal(metric.event + IMPORTED_HISTORY_MARK + self.contract.flag_key)
         start = f"least({self.contract.live_since or 'NULL'}, (SELECT min(time) FROM parsed))"
         values = {"event": event, "eventId": "identity", "unitId": "unit_id", "timestamp": "moment"}
         return f"""

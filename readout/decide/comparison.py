@@ -75,6 +75,8 @@ class MetricComparison:
 
     Any observed gain is subtracted. The loss is in the metric's unit of measurement, such as ms.
     """
+    cuped_width: float | None = None
+    """The width of the interval as a share of the plain interval's; None if the samples are not adjusted."""
 
     @property
     def absolute_margin(self) -> float:
@@ -123,6 +125,7 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
         has_enough=has_enough,
         finding=finding,
         hidden_loss=analysis.hidden_loss,
+        cuped_width=_width_against_plain(pair, metric, criteria.level) if pair.control.adjustment else None,
     )
 
 
@@ -278,6 +281,12 @@ def _estimate_effect(pair: SamplePair, metric: Metric | RatioMetric, level: Conf
     # A sample may lack a rare event by chance, so the interval is widened by one such event.
     rare_event_size = max(_typical_reading(sample, metric) for sample in pair)
     return effect_of(*mean_bounds(control, candidate, standard_errors, rare_event_size))
+
+
+def _width_against_plain(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceLevel) -> float:
+    plain_pair = ControlAndCandidate(*(replace(sample, adjustment=None) for sample in pair))
+    adjusted, plain = (_estimate_effect(samples, metric, level).absolute for samples in (pair, plain_pair))
+    return (adjusted.high - adjusted.low) / (plain.high - plain.low) if plain.high > plain.low else 1.0
 
 
 def _effect_for_margin_test(

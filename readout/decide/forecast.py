@@ -145,8 +145,9 @@ class SampleSizeForecast:
         bias = sum(missing.max_favourable_bias(metric.goal) for missing in comparison.missing_data)
         lasting = max(bias + max(-comparison.effect.absolute.towards(metric.goal).high, 0), 0)
         values = _count_values(stats)
+        plain_value = summary.value if (summary := comparison.pair.control.summary) else 0  # as in `absolute_margin`
         today = replace(design, level=self.budget.deciding(metric.role))
-        loss = undiluted(replace(comparison.margin, amount=comparison.loss).in_unit_of(control.value))
+        loss = undiluted(replace(comparison.margin, amount=comparison.loss).in_unit_of(plain_value))
         fading = max(loss - lasting - minimum_detectable_effect(control, values, today), 0)
         return units_to_show(control, usable_margin - lasting, design, fading * values)
 

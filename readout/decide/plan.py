@@ -145,7 +145,7 @@ def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
         values=values,
         has_planned_end=observed.planned_end is not None,
         usage=usage,
-        is_in_test=observed.phase == "ab" and bool(summaries),
+        is_in_test=observed.phase == "ab" and any(observed.units.values()),
         with_history=with_history,
     )
 

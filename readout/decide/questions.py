@@ -44,10 +44,11 @@ def questions_beside(assessment: CandidateAssessment, metrics: Iterable[Metric |
 def describe_questions(assessment: CandidateAssessment, reasons: Iterable[ReasonRow]) -> Iterator[str]:
     """Yield the questions that no objection and no reason asks."""
     asked = {reason.text for reason in reasons}
+    named = set[str]()
     for metric in metrics_by_role(assessment.contract):
         if not _is_held(assessment, metric):
             yield from (text for text in _sentences(assessment, assessment.verdicts[metric.name]) if text not in asked)
-        yield from _name_unasked(assessment, metric)
+        yield from _name_unasked(assessment, metric, named)
 
 
 def ask(
@@ -77,10 +78,15 @@ def _is_held(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> b
     return is_withheld and needs_verdict and metric.role != "other"
 
 
-def _name_unasked(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> Iterator[str]:
-    """Name what shapes a figure, even if its verdict holds either way: the largest unit, or a difference before."""
+def _name_unasked(assessment: CandidateAssessment, metric: Metric | RatioMetric, named: set[str]) -> Iterator[str]:
+    """Name what shapes a figure, even if its verdict holds either way: the largest unit, or a difference before.
+
+    Each unit is named for its first metric only, and added to `named`.
+    """
     stats = assessment.stats.metrics[metric.name]
     heaviest = [unit for unit in stats.dominant_units if unit.whole == "total"][:1]
+    heaviest = [unit for unit in heaviest if str(unit) not in named]
+    named.update(map(str, heaviest))
     readings = assessment.second_readings.of_metric(metric, replace(stats, dominant_units=heaviest))
     asked = {result.reading.cause for result in assessment.verdicts[metric.name].questions}
     for reading in readings:

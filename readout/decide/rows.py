@@ -1,12 +1,11 @@
 """Turns verdicts into the rows of a readout. Numbers are rounded here, after the verdicts are made."""
 
-import math
 from typing import Any
 
 from contracts.flags import Metric, RatioMetric
 from readout.decide.verdicts import MetricVerdict
 from readout.format import finite_or_none, round_significant, to_second
-from readout.observed import CapEffect, MetricSample, MetricStats, SamplePair, SegmentSamples
+from readout.observed import CapEffect, MetricSample, MetricStats, SegmentSamples
 from readout.result import EffectRow, MetricRow, SegmentRow
 from readout.statistics import ConfidenceInterval
 
@@ -65,18 +64,10 @@ def metric_row(
         second_reading=reading.question.condition if (reading := verdict.withheld_by) else None,
         missing_data_bias=finite_or_none(bias),
         quantile_of=metric.quantile_of,
-        cuped_width=_width_against_plain(comparison.pair),
+        cuped_width=finite_or_none(comparison.cuped_width),
         elapsed=stats.elapsed,
         **(_cap_fields(stats.cap) if stats.cap else {}),
     )
-
-
-def _width_against_plain(pair: SamplePair) -> float | None:
-    if pair.control.adjustment is None:
-        return None
-    plain = sum(sample.summary.variance / sample.summary.count for sample in pair if sample.summary)
-    adjusted = sum(sample.adjusted.variance / sample.adjusted.count for sample in pair if sample.adjusted)
-    return round_significant(math.sqrt(adjusted / plain)) if plain else None
 
 
 def _cap_fields(cap: CapEffect) -> dict[str, Any]:

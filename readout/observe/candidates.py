@@ -52,7 +52,6 @@ from unit_metrics.cohorts.measurement import CohortMeasurement, is_conversion_ra
 from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, ExperimentPopulation
 from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import GroupValues, ReadValues
-from unit_metrics.cuped.assignments import Assignments
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.entry_query import BILL_RECOUNTS, ID_RECOUNTS
 from unit_metrics.kernel.bills import BillRule
@@ -70,9 +69,6 @@ class CandidateReader:
     candidate: str
     final_at: Instant | None
     """The planned end of the test, if it has come and qualifies for a final analysis."""
-    earlier_assignments: Assignments = field(default_factory=dict)
-    other_assignments: Assignments = field(default_factory=dict)
-    """The variations of all flags during the units' history, and of other flags during the test."""
     scope: str = PHASE_SCOPE
     """The scope of the compared units. Only a recount has others."""
     _measurements: dict[str, CohortMeasurement] = field(default_factory=dict)
@@ -104,7 +100,7 @@ class CandidateReader:
             outages=[(to_datetime(span.since), to_datetime(span.until)) for span in self._outages],
             moved=count_moved(cohort) if population.phase == "ab" else ControlAndCandidate(0, 0),
             earlier_splits=self._earlier_splits,
-            alike_splits=find_dependent_flags(cohort, self.other_assignments),
+            alike_splits=find_dependent_flags(cohort, population.context.other_assignments, among_exposed=True),
         )
         if not self._doubted_ids:
             return stats
@@ -119,11 +115,11 @@ class CandidateReader:
 
     @cached_property
     def _earlier_splits(self) -> list[str]:
-        return find_dependent_flags(self._cohort(), self.earlier_assignments)
+        return find_dependent_flags(self._cohort(), self.population.context.earlier_assignments, among_exposed=False)
 
     def _choose_adjustment(self, metric: Metric | RatioMetric) -> dict[str, list[SamplePair]]:
         """Use a metric's history if that is fair. If the variations differed before, return it as a second reading."""
-        if self._earlier_splits or not any(part.name in self.population.histories for part in metric.parts):
+        if self._earlier_splits or not any(part.name in self.population.context.histories for part in metric.parts):
             return {}
         adjusted = replace(self._sampler(metric, self._measure(metric).values), uses_history=True).pair()
         if differed_before(adjusted, self.population.history.contract):

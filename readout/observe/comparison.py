@@ -36,12 +36,10 @@ from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.traces import worst_traces
 from unit_metrics.cohorts.unit_sets import UnitSet, entry_span
-from unit_metrics.cuped.assignments import Assignments, read_assignments, sample_other_flags
-from unit_metrics.cuped.period import end_of_history
-from unit_metrics.cuped.values import read_histories, span_of_history
+from unit_metrics.cuped.context import UnitContext
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.history import ExperimentHistory, Phase
-from unit_metrics.kernel.spans import TimeSpan, enclosing_span
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import merge_all
 
@@ -58,11 +56,10 @@ def select_population(
         reader, history, phase, control, attributes, ids, segments, with_ids, with_profiles=with_ids, with_recounts=True
     )
     outages = {outage_scope(name): find_outages(population, name) for name in population.candidates if phase == "ab"}
-    until = end_of_history(history) if phase == "ab" else None
     return replace(
         population,
         outages={scope: spans for scope, spans in outages.items() if spans},
-        histories=read_histories(reader, history.contract, until) if until else {},
+        context=UnitContext.read(reader, history) if phase == "ab" else UnitContext(),
     )
 
 
@@ -70,7 +67,6 @@ def add_comparison(
     observed: ObservedRelease, population: ExperimentPopulation, metadata: FlagMetadata
 ) -> ObservedRelease:
     """Return a release with the statistics of its units. If no unit counts, its notes say where the records went."""
-    assignments = _read_assignments(population)  # first, while the snapshot's files are sure to exist
     units = population.units_by_variation()
     population.reader.progress("Computing the timeline", None)
     entered = entry_span(units.values())
@@ -103,9 +99,7 @@ def add_comparison(
         first_entry=to_datetime(entered.since),
         last_entry=to_datetime(entered.until - 1),
         data_until=min(to_datetime(_data_until(population, entered)), observed.as_of),
-        candidates={
-            name: CandidateReader(population, name, final_at, *assignments).read() for name in population.candidates
-        },
+        candidates={name: CandidateReader(population, name, final_at).read() for name in population.candidates},
         marks=_count_marks_by_variation(units),
         share_metrics=_share_metrics(history.contract, provisional),
         chosen_later=find_chosen_later(history, entered.since),
@@ -115,6 +109,11 @@ def add_comparison(
             *timeline.describe_restarts(population),
             *_describe_lacking_final_analysis(population, metadata, planned_end),
             *timeline.describe_outages(history, entered, metadata.steps),
+            *(
+                [f"The units' history and other flags are not used: {problem}."]
+                if (problem := population.context.problem)
+                else []
+            ),
             *describe_exclusions(population.reader, history),
             *gap_notes,
             *_describe_absent_attributes(population.attributes, [*units.values()]),
@@ -142,15 +141,6 @@ def select_uncompared_units(
     reference = contract.control or next(iter(contract.variations))  # a population needs a control, but any will do
     population = ExperimentPopulation(reader, history, phase, reference, with_ids=with_ids, with_profiles=with_ids)
     return {name: population.entries(since=0).units(name, PHASE_SCOPE) for name in [reference, *contract.variations]}
-
-
-def _read_assignments(population: ExperimentPopulation) -> tuple[Assignments, Assignments]:
-    """Return the variations of all flags during the units' history, and those of other flags during the test."""
-    reader, history = population.reader, population.history
-    until = end_of_history(history) if population.histories else None
-    earlier = read_assignments(reader, span_of_history(history.contract, until)) if until else {}
-    test = enclosing_span(history.spans_of_states(["ab"])) if population.phase == "ab" else None
-    return earlier, sample_other_flags(reader, history.contract.flag_key, test) if test else {}
 
 
 def _describe_lacking_final_analysis(

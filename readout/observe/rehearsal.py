@@ -16,6 +16,7 @@ from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.measurement import measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
+from unit_metrics.cuped.context import UnitContext
 from unit_metrics.cuped.values import read_histories
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -35,8 +36,10 @@ def rehearse(lake: str | Path, contract: Contract, open_engine: OpenEngine) -> P
             calls = history.traffic.extent(history.traffic.is_variation(contract.control or ""))
             if calls is None:
                 return None
-            # Keep the first half as the units' history, as far as the metric windows leave time for that.
-            for_history = max(calls.length - contract.window.minimum - DAY, 0) // 2
+            # Keep about the first half as the units' history. Windows that no unit could finish are ignored.
+            windows = (metric.window.minimum for metric in contract.plain_metrics)
+            window = max((window for window in windows if window + DAY < calls.length), default=calls.length)
+            for_history = max(calls.length - window - DAY, 0) // 2
             start = max(calls.until - length, calls.since + for_history)
             return _measure_control(days, _as_test(history, start), TimeSpan(start, calls.until))
 
@@ -56,7 +59,9 @@ def _measure_control(reader: SnapshotReader, history: ExperimentHistory, test: T
     contract = history.contract
     control = contract.control or ""
     histories = read_histories(reader, contract, test.since)
-    population = ExperimentPopulation(reader, history, "ab", control, is_phase_only=True, histories=histories)
+    population = ExperimentPopulation(
+        reader, history, "ab", control, is_phase_only=True, context=UnitContext(histories)
+    )
 
     def cohort_of(unit: str | None) -> Cohort:
         """Return control against itself."""
@@ -73,11 +78,11 @@ def _measure_control(reader: SnapshotReader, history: ExperimentHistory, test: T
 
     units = cohorts[None].units.control
     calls = history.traffic.calls * test.contains(history.traffic.last)
-    share_of_traffic = calls[history.traffic.is_variation(control)].sum() / max(calls.sum(), 1)
+    share_of_traffic = int(calls[history.traffic.is_variation(control)].sum()) / max(int(calls.sum()), 1)
     return PlanningInputs(
         summaries={name: sample.adjusted for name, sample in samples.items() if sample.adjusted},
         units={},
-        units_a_day=float(units_per_day(units, test) / (share_of_traffic or 1)) or None,
+        units_a_day=units_per_day(units, test) / (share_of_traffic or 1) or None,
         yields=_yields(contract, samples, cohorts),
         usage={metric.name: usage_of(cohorts[metric.unit], metric) for metric in contract.all_metrics},
         with_history=[name for name, sample in samples.items() if sample.adjustment],

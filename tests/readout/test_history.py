@@ -117,6 +117,10 @@ def test_the_history_has_each_event_once_under_any_flag_and_only_its_own_days(tm
     paid(-7 + MINUTE, 4, eventId="c")
     paid(-6, 500, eventId="d")
     paid(-6, 8, eventId="d", **{"evidence.version": 1})
+    play.date_last("outcomes", -5)
+    for flag, name in ((None, "c"), ("search", "b")):  # refunds during the test
+        paid(-7 if flag is None else -8, 0, flag, eventId=name, **{"evidence.version": 1})
+        play.date_last("outcomes", 2)
     paid(-1, 2_000)  # in the canary
     play.send("outcomes", -5, "ada", None, event="ai_unassigned_request", eventId="r", estimatedCost=0.25)
     for unit, variation in (("ada", "control"), ("bob", "candidate")):
@@ -295,7 +299,11 @@ def test_a_repeated_readout_reads_the_history_once_until_a_late_record_changes_i
         play.work()
 
         def read(reader, history):
-            return select_population(reader, history, "ab", "control", with_ids=False).histories["revenue"].values.sum()
+            return (
+                select_population(reader, history, "ab", "control", with_ids=False)
+                .context.histories["revenue"]
+                .values.sum()
+            )
 
         return read_experiment(play.root, "route", read, is_repeated=True)
 
@@ -306,3 +314,30 @@ def test_a_repeated_readout_reads_the_history_once_until_a_late_record_changes_i
     play.send("outcomes", -2, "ada", None, event="order", amount=4)
     assert history_after(3) == 7
     directory.clear()
+
+
+@pytest.mark.parametrize("has_flag_file", [True, False])
+def test_an_earlier_feature_that_only_the_candidates_users_had_keeps_the_comparison_plain(tmp_path, has_flag_file):
+    play = shop(tmp_path)
+    if has_flag_file:
+        add_flag(play, "search")
+    people = users(play, 400)
+    for unit, variation, habit in people:
+        if variation == "candidate":
+            play.expose(-3, unit, variation, flagKey="search")
+        order(play, -3, unit, habit)
+    run_test(play, people)
+    result = play.read()
+    assert row(result, "revenue").cuped_width is None
+    assert "under search before the release" in said(result)
+
+
+def test_a_lost_file_of_another_flag_stops_no_readout(tmp_path):
+    play = shop(tmp_path)
+    add_flag(play, "search")
+    play.expose(-3, "ada", "control", flagKey="search")
+    play.traffic(0, 4, 100)
+    play.work()
+    [file] = tmp_path.glob(f"tables/events/dt={at(-3).date()}/*")
+    file.unlink()
+    assert "history and other flags are not used" in said(play.read())

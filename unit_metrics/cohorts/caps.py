@@ -26,7 +26,7 @@ class CapLimits(NamedTuple):
 
 
 class NonZeroValues(NamedTuple):
-    """The due values of both variations. With zeros, the p99 of a test with 1% buyers would be 0."""
+    """The due values above 0, of both variations. With zeros, the p99 of a test with 1% buyers would be 0."""
 
     totals: WeightedDistribution | None
     histories: WeightedDistribution | None
@@ -34,7 +34,7 @@ class NonZeroValues(NamedTuple):
     @classmethod
     def of(cls, values: GroupValues) -> Self:
         def tally(numbers: Floats) -> WeightedDistribution | None:
-            numbers = numbers[values.is_due & np.isfinite(numbers) & (numbers != 0)]
+            numbers = numbers[values.is_due & np.isfinite(numbers) & (numbers > 0)]
             return WeightedDistribution.of(numbers).compact() if len(numbers) else None
 
         return cls(tally(values.total), None if values.history is None else tally(values.history))

@@ -12,8 +12,8 @@ from sinks.formats.arrays import Booleans
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.unit_sets import EntrySet, UnitSet
+from unit_metrics.cuped.context import UnitContext
 from unit_metrics.entries.entry_query import EntryQuery
-from unit_metrics.entries.unit_histories import UnitHistories
 from unit_metrics.history.history import ExperimentHistory, Phase
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.tasks.reader import SnapshotReader
@@ -53,7 +53,7 @@ class ExperimentPopulation:
     with_recounts: bool = False
     outages: Mapping[str, Sequence[TimeSpan]] = field(default_factory=dict)
     """These two fields are as in `EntryQuery`."""
-    histories: UnitHistories = field(default_factory=dict)
+    context: UnitContext = field(default_factory=UnitContext)
     _entries: dict[tuple[int, str | None, str | None], EntrySet] = field(default_factory=dict)
     _cohorts: dict[tuple[str, str, str | None], Cohort] = field(default_factory=dict)
 
@@ -121,7 +121,7 @@ class ExperimentPopulation:
                 with_recounts=self.with_recounts,
                 outages=self.outages,
             )
-            self._entries[since, unit, only] = EntrySet.read(self.reader, self.history, query, self.histories)
+            self._entries[since, unit, only] = EntrySet.read(self.reader, self.history, query, self.context.histories)
         return self._entries[since, unit, only]
 
     def traffic_of(self, candidate: str) -> Booleans:

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import Final
 
 import numpy as np
@@ -21,7 +21,7 @@ from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 
 Assignments = Mapping[str, Mapping[str, Integers]]
-"""For each flag that has had several variations: the ascending hashes of the units that have had each of them."""
+"""For each flag, the ascending hashes of the units that have had each of its variations."""
 
 _ROWS_WITHOUT_SAMPLING: Final = 20_000_000
 """Beyond these rows, only a share of the units is kept, so that their hashes take at most 160 MB."""
@@ -31,10 +31,16 @@ _SAMPLED_ROWS: Final = 300_000
 
 _EXPOSURES: Final = RecordSelection(None, ["exposure"], ["flag_key", "variation", "unit_id", "event_time"])
 
+_REFUSED: Final = """
+    SELECT flag_key, variation, unit_id, coalesce(event_time, record_time) AS event_time
+    FROM refused
+    WHERE reason = 'unknown_flag' AND flag_key IS NOT NULL AND variation IS NOT NULL AND unit_id IS NOT NULL
+"""
+
 
 def read_assignments(reader: SnapshotReader, span: TimeSpan) -> Assignments:
-    """Return the variations of all flags in a span."""
-    return _read(reader, list_all_flags(reader, span), span)
+    """Return the variations of all flags in a span. A flag without a flag file has them in rejected records."""
+    return _read(reader, list_all_flags(reader, span, "refused"), span)
 
 
 def sample_other_flags(reader: SnapshotReader, flag_key: str, span: TimeSpan) -> Assignments:
@@ -43,7 +49,7 @@ def sample_other_flags(reader: SnapshotReader, flag_key: str, span: TimeSpan) ->
     if not others:
         return {}
     snapshot = list_all_flags(reader, span).with_files_of(others)
-    files = [file for file in snapshot.files if file.table != "unit_events" and file.flag_tags != flag_tag(flag_key)]
+    files = [file for file in snapshot.files if file.flag_tags != flag_tag(flag_key)]
     sample = _sample(replace(snapshot, files=files))
     return {flag: units for flag, units in _read(reader, sample, span).items() if flag != flag_key}
 
@@ -78,12 +84,13 @@ def _merge(parts: Iterable[Mapping[tuple[str, str], Integers]]) -> Assignments:
     for part in parts:
         for (flag, variation), units in part.items():
             by_flag[flag][variation] = np.union1d(by_flag[flag].get(variation, units), units)
-    return {flag: variations for flag, variations in by_flag.items() if len(variations) > 1}
+    return dict(by_flag)
 
 
 def _read_part(span: TimeSpan, divisor: int, records: LakeRecords) -> dict[tuple[str, str], Integers]:
     batches = defaultdict[tuple[str, str], list[Integers]](list)
-    for _, rows in records.read(_EXPOSURES):
+    refused = records.query(_REFUSED) if records.has_files("refused") else ()
+    for rows in chain((rows for _, rows in records.read(_EXPOSURES)), refused):
         units = hash_ids(rows["unit_id"]).view(np.int64)
         is_kept = span.contains(to_microseconds(rows["event_time"])) & (units % divisor == 0)
         names = DictionaryColumn.encode(rows["flag_key"]).zip_with(DictionaryColumn.encode(rows["variation"]))

@@ -25,9 +25,10 @@ def end_of_history(history: ExperimentHistory) -> Instant | None:
     return first.since - ALLOWED_EARLINESS if first else None
 
 
-def list_all_flags(reader: SnapshotReader, span: TimeSpan) -> LakeSnapshot:
-    """Return the files of any flag, or of none, that may have valid events of a span."""
-    return snapshot_of_all_flags(open_storage(reader.flag.location), reader.flag.snapshot, span)
+def list_all_flags(reader: SnapshotReader, span: TimeSpan, *further_tables: str) -> LakeSnapshot:
+    """Return the files that may have events of a span with any flag, and those of further tables."""
+    tables = ("events", "unjoined", *further_tables)
+    return snapshot_of_all_flags(open_storage(reader.flag.location), reader.flag.snapshot, span, tables)
 
 
 def read_once[Result](

@@ -1,10 +1,13 @@
 """Measures each unit's metrics in the days before a release: its *history*, by which CUPED adjusts a comparison.
 
-An event counts under any flag, or without one, and its copies and corrections are as in a test. A request without a
-variation counts as a call outcome. Steps and bills count as single events.
+An event counts once, under any flag or without one. A request without a variation counts as a call outcome. Steps and
+bills count as single events.
+
+A correction may be the candidate's doing, as when an old order is refunded. So an outcome with a version counts only if
+it is known to be from before the release, which the lake knows only of outcomes without a flag.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
@@ -14,12 +17,13 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import Instant
+from contracts.durations import DAY, Instant
 from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
 from contracts.flags import Contract, Metric
 from contracts.metrics.aggregates import aggregate_traits
-from contracts.metrics.unit_options import IMPORTED_HISTORY_SUFFIX
-from sinks.formats.arrays import is_run_start, to_microseconds
+from contracts.metrics.unit_options import IMPORTED_HISTORY_MARK
+from contracts.wire.markers import VERSION_MARKER
+from sinks.formats.arrays import is_run_start, map_lookup, to_microseconds
 from sinks.snapshot import known_flag_keys
 from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.cuped.period import list_all_flags, read_once
@@ -29,12 +33,13 @@ from unit_metrics.entries.reading_rows import ReadingConverter
 from unit_metrics.entries.unit_histories import UnitHistories, UnitHistory
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.kernel.aggregating import aggregate_groups, aggregate_sql
-from unit_metrics.kernel.arrays import hash_rows, min_by_group
+from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.metrics import MetricColumn, MetricGroup
 from unit_metrics.lake.records import LakeRecords
+from unit_metrics.lake.templates import UNIT_EVENT_KEY
 from unit_metrics.lake.warehouse_views import relation_name
 from unit_metrics.tasks.reader import SnapshotReader
 
@@ -49,8 +54,9 @@ _WITHOUT_FLAG: Final = """
                 WHEN event IN {imported} THEN left(event, -{suffix_length})
                 ELSE event
             END AS event
-        ), NULL::VARCHAR AS flag_key, NULL::VARCHAR AS variation
-        FROM source.unit_records
+        ), NULL::VARCHAR AS flag_key, NULL::VARCHAR AS variation, {copy} AS copy
+        FROM unit_events
+        WHERE "values"[{version}] IS NULL OR epoch_us(record_time) < {until}
     )
     WHERE coalesce(guardrail, event) IN {names} AND NOT starts_with(unit_id, {anonymous})
 """
@@ -80,7 +86,7 @@ def read_histories(reader: SnapshotReader, contract: Contract, until: Instant) -
 
     if of_events := [metric for metric in metrics if not metric.table]:
         span = span_of_history(contract, until)
-        snapshot = list_all_flags(reader, span)
+        snapshot = list_all_flags(reader, span, "unit_events")
         if snapshot.rows:
             task = _HistoryTask(contract, of_events, span, sorted(known_flag_keys(snapshot.manifests)))
             parts += read_once(reader, snapshot, task, lambda files: [*chain(*files.map(task, "Reading history"))])
@@ -119,26 +125,32 @@ class _HistoryTask:
     def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
         selection = self._converter.selection
         selection = replace(selection, flag_key=None, columns=[*selection.columns, "flag_key"])
-        for _, rows in records.read(selection):
-            yield from self._convert(rows, units)
+        # The join may have kept a correction, and called its original a duplicate.
+        for _, rows in chain(records.read(selection), records.read_duplicates(selection)):
+            has_version = is_set(map_lookup(rows["values"], VERSION_MARKER).is_valid())
+            yield from self._convert(filter_batch(rows, ~has_version), units)
         if records.has_files("unit_events"):
             for rows in records.query(self._query_without_flag(selection.columns)):
                 yield from self._convert(rows, units)
 
-    def _query_without_flag(self, columns: Sequence[str]) -> str:
+    def _query_without_flag(self, columns: Collection[str]) -> str:
         names = sorted({metric.event for metric in self.metrics})
+        suffix = IMPORTED_HISTORY_MARK + self.contract.flag_key
         return _WITHOUT_FLAG.format(
             columns=", ".join(map(quote_identifier, columns)),
             unassigned=literal(UNASSIGNED_EVENT),
             call_event=literal(UNASSIGNED_EVENT if UNASSIGNED_EVENT in names else self.contract.call_event),
-            imported=string_list([name + IMPORTED_HISTORY_SUFFIX for name in names]),
-            suffix_length=len(IMPORTED_HISTORY_SUFFIX),
+            imported=string_list([name + suffix for name in names]),
+            suffix_length=len(suffix),
+            copy=UNIT_EVENT_KEY,
+            version=literal(VERSION_MARKER),
+            until=self.span.until,
             names=string_list(names),
             anonymous=literal(ANONYMOUS_UNIT_PREFIX),
         )
 
     def _convert(self, rows: pa.RecordBatch, units: UnitSlice) -> Iterator[pa.RecordBatch]:
-        """Yield the readings of the events that a metric reads. A later correction may be the candidate's doing."""
+        """Yield the readings of the events that a metric reads."""
         events = NamedEvents(rows)
         is_read = np.logical_or.reduce([events.is_read_by(metric) for metric in self.metrics])
         rows = filter_batch(rows, is_read & self.span.contains(to_microseconds(rows["event_time"])))
@@ -183,6 +195,12 @@ def _under_one_flag(readings: pa.Table, columns: Sequence[str]) -> pa.Table:
 
 
 def _read_tables(metrics: Sequence[Metric], until: Instant, records: LakeRecords) -> UnitHistories:
+    """Return the histories in whole days, since a table may have a row per day.
+
+    They begin after the days that retention has deleted: nothing shows which variations the units had then.
+    """
+    until = until // DAY * DAY
+    kept_since = max((manifest.expired_before for manifest in records.snapshot.manifests), default=0)
     histories = {}
     for metric in metrics:
         is_counted = metric.field and aggregate_traits(metric.aggregate).counts_events
@@ -190,7 +208,7 @@ def _read_tables(metrics: Sequence[Metric], until: Instant, records: LakeRecords
             aggregate=aggregate_sql(metric, "reading"),
             reading="1::DOUBLE" if is_counted else "value",
             relation=relation_name(metric),
-            since=until - metric.history_us,
+            since=max(until - metric.history_us, kept_since),
             until=until,
         )
         histories[metric.name] = _as_history(records.connection.sql(query).to_arrow_table(), "value")

@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY, Instant
+from contracts.events import ANONYMOUS_UNIT_PREFIX
 from contracts.flags import Contract
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
@@ -29,6 +30,7 @@ _FLAGLESS_EVENTS: Final = f"""
         kind, coalesce(guardrail, event), epoch_us(event_time) // {DAY},
         count(*), epoch_us(min(event_time)), epoch_us(max(event_time)), count("values"['{VERSION_MARKER}'])
     FROM unit_events
+    WHERE NOT starts_with(unit_id, '{ANONYMOUS_UNIT_PREFIX}')  -- a request without a user is in no test
     GROUP BY ALL
 """  # noqa: S608 - our own constants
 

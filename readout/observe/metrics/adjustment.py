@@ -55,7 +55,7 @@ class HistoryMoments:
 
     @property
     def means(self) -> Floats:
-        return self.origin + self.sums[1:] / self.sums[0]
+        return np.asarray(self.origin + self.sums[1:] / self.sums[0])
 
     @property
     def covariance(self) -> Floats:

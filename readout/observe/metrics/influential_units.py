@@ -91,7 +91,7 @@ class InfluenceFinder:
         return _measure_without(sampler, self._large_customers)
 
     def _with_burst(self, influential: InfluentialUnit, metric: Metric | RatioMetric) -> InfluentialUnit:
-        is_one_unit = influential.attribute == metric.unit and not influential.more
+        is_one_unit = influential.attribute is None and not influential.more
         if not is_one_unit or influential.whole != "total" or isinstance(metric, RatioMetric):
             return influential
         return replace(influential, burst=find_burst(self.population.reader, self.cohort, metric, influential.value))

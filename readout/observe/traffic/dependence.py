@@ -11,8 +11,11 @@ from unit_metrics.cuped.assignments import Assignments
 from unit_metrics.entries.entries import UnitGroup
 
 
-def find_dependent_flags(cohort: Cohort, assignments: Assignments) -> list[str]:
-    """Return the flags with a variation that is more common among their units in control, or in the candidate.
+def find_dependent_flags(cohort: Cohort, assignments: Assignments, *, among_exposed: bool) -> list[str]:
+    """Return the flags with a variation that is more common in control, or in the candidate.
+
+    For a flag that runs during the test, count only `among_exposed` units, since the candidate may lead users to it.
+    Before the release, any exposure counts: a feature that is on or off exposes only one of its variations.
 
     Units are compared within each period of the test, since two flags that were ramped up together look dependent.
     """
@@ -24,7 +27,8 @@ def find_dependent_flags(cohort: Cohort, assignments: Assignments) -> list[str]:
 
     def depends(flag: str, period: int) -> bool:
         exposed, *by_variation = np.column_stack([control[flag][:, period], candidate[flag][:, period]]).tolist()
-        return any(proportions_differ(marked, exposed, level) for marked in by_variation)
+        units = exposed if among_exposed else [cohort.periods[period].control, cohort.periods[period].candidate]
+        return any(proportions_differ(marked, units, level) for marked in by_variation)
 
     return [flag for flag in sorted(assignments) if any(depends(flag, period) for period in compared)]
 

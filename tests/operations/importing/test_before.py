@@ -45,3 +45,11 @@ def test_a_name_that_is_no_metric_imports_nothing(user):
     with pytest.raises(SettingsError, match="is no metric"):
         user.imports("shop.csv", *orders(), before=(("sales", "revenue_before"),))
     assert not user.settings.flags.exists()
+
+
+def test_a_later_file_adds_the_history_of_its_units(user):
+    rows = orders()
+    options = {"flag": "shop", "before": (("revenue", "revenue_before"),)}
+    user.imports("first.csv", *rows[:400], **options)
+    user.imports("second.csv", *rows[400:], **options)
+    assert user.readout("shop").metrics[0].cuped_width < 0.5

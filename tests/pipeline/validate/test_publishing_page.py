@@ -21,7 +21,7 @@ def blocks(language: str) -> list[str]:
 
 @pytest.mark.parametrize(
     ("kind", "example"),
-    list(zip(("exposure", "outcome", "outcome", "guardrail", "outcome"), blocks("json"), strict=True)),
+    list(zip(("exposure", "outcome", "outcome", "outcome", "guardrail", "outcome"), blocks("json"), strict=True)),
 )
 def test_the_examples_are_valid_events(kind: Kind, example: str) -> None:
     decoded = decode(kind, a_record(example.encode()))
