@@ -42,7 +42,7 @@ from contracts.metrics.aggregates import AGGREGATES, CALL_AGGREGATES, Aggregate,
 from contracts.metrics.conditions import Condition
 from contracts.metrics.margins import Margin
 from contracts.metrics.request_fields import COST_FIELD, StepRule, is_usage, step_rule_of
-from contracts.metrics.unit_options import Cap
+from contracts.metrics.unit_options import DEFAULT_HISTORY, Cap
 from contracts.metrics.windows import MetricWindow
 from contracts.releases.plan import ReleasePlan
 from contracts.text.formatting import count_of, plural
@@ -733,6 +733,7 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
     presumes_zero = _presumes_zero(definition, conditions)
     missing = definition.missing if aggregate_traits(aggregate).reads_values and not presumes_zero else 0.0
     reads_calls = definition.event == call_event and definition.unit is None
+    history_us = DEFAULT_HISTORY if definition.cuped is None else definition.cuped
 
     return Metric(
         name=name,
@@ -754,7 +755,7 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
         states_missing="missing" in definition.model_fields_set,
         reads_counts=definition.values == "counts",
         bills=flag.bills if reads_calls else None,
-        history_us=0 if definition.kind == "quantile" else definition.cuped,
+        history_us=0 if definition.kind == "quantile" else history_us,
         cap=definition.cap,
         default=None if definition.default is None else float(definition.default),
         margin=definition.margin,

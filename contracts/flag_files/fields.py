@@ -19,7 +19,7 @@ from contracts.flag_files.exclusions import ExclusionEntry
 from contracts.metrics.aggregates import AGGREGATES, Aggregate, CallAggregate, aggregate_traits
 from contracts.metrics.conditions import WhereValue
 from contracts.metrics.margins import MarginField
-from contracts.metrics.unit_options import DEFAULT_HISTORY, CapField, HistoryField
+from contracts.metrics.unit_options import CapField, HistoryField
 from contracts.releases.plan import ReleaseGoal, ReleasePlan
 
 MAX_WINDOW: Final = 90 * DAY  # events stay on disk until their window closes
@@ -273,8 +273,8 @@ class MetricDefinition(_Block):
         description="A unit counts this long after its first exposure, such as `1d`, with its events so far. Its later "
         "visits are added up to `window`. For `aggregate: mean`, `each`, `sum` or `count`, except in a quantile.",
     )
-    cuped: HistoryField = Field(
-        DEFAULT_HISTORY,
+    cuped: HistoryField | None = Field(
+        None,
         description="How much of each unit's history before the release narrows the interval: `14d` by default, or "
         "`false` for none. Quantiles use none.",
     )

@@ -126,8 +126,8 @@ class SampleSizeForecast:
     ) -> int | None:
         """Return how many values are needed to show that a metric is within its margin, given both variances.
 
-        The new units are assumed to show only the harm that is certain so far, and the rest of today's loss fades as
-        they come. No assumption depends on the margin, so a wider margin is never due later.
+        Harm that is significant so far is assumed to last. Any other part of today's loss fades as new units
+        come. No assumption depends on the margin, so a wider margin is never due later.
         """
         inputs = self._design(metric, stats, level)
         if inputs is None:
@@ -143,7 +143,8 @@ class SampleSizeForecast:
             return units_to_show(control, usable_margin, design)
 
         bias = sum(missing.max_favourable_bias(metric.goal) for missing in comparison.missing_data)
-        lasting = max(bias + max(-comparison.effect.absolute.towards(metric.goal).high, 0), 0)
+        gain = comparison.effect.absolute.towards(metric.goal)
+        lasting = max(bias - (gain.estimate if gain.high < 0 else 0), 0)
         values = _count_values(stats)
         plain_value = summary.value if (summary := comparison.pair.control.summary) else 0  # as in `absolute_margin`
         today = replace(design, level=self.budget.deciding(metric.role))

@@ -176,7 +176,7 @@ class SecondReadings:
             "ambiguous",
             "with the bills as copies",
             "Does your gateway repeat calls, and log no others?",
-            "If so, add bills: copies to the flag. If it repeats none, add bills: further_calls; else bills: mixed.",
+            "If so, add bills: copies to the flag. If not, add bills: mixed. Use further_calls if it repeats none.",
             seen="Some bills match no call that the service has reported, so they count as further calls.",
         )
         as_further_calls = Question(

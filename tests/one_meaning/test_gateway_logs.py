@@ -36,7 +36,8 @@ def play_requests(folder, requests, between_bills=0, **flag):
                 play.send("outcomes", start + (3 * step + 2) * SECOND, unit, "candidate", event=CALL, **own)
         for step, fields in enumerate(bills):
             ids = {"userRequestId": unit, "eventId": f"bill{step}"}
-            play.send("outcomes", start + 2 * SECOND + step * between_bills, unit, None, event=CALL, **ids, **fields)
+            sent = {"variation": None} | ids | fields
+            play.send("outcomes", start + 2 * SECOND + step * between_bills, unit, event=CALL, **sent)
     play.expose(200 * MINUTE, "much later", "third")
     play.work()
     (exported := Exported(play, folder / "tables")).run()

@@ -214,13 +214,7 @@ def test_severe_issues_and_missing_telemetry_see_all_their_events(drawn):
         earlier = [each for each in exposures if each.unit == check.unit and each.time <= check.time + model.EARLINESS]
         just_before = [each for each in earlier if each.time >= check.time - 60]
         checks += [check] * ({each.variation for each in just_before or earlier} == {"candidate"})
-    passed = [each for each in drawn.events if each.source == "guardrail" and each.fields["severity"] == "info"]
-    zero_is_finding = all(each.fields["v"] for each in passed)
-    reports = {
-        (each.unit, each.time)
-        for each in checks
-        if each.fields["severity"] == "severe" and (each.fields["v"] or zero_is_finding)
-    }
+    reports = {(each.unit, each.time) for each in checks if each.fields["severity"] == "severe" and each.fields["v"]}
     severe = drawn.detectors["severe"]
     signals = find_signal_changes(
         severe, drawn.history.observations["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {}

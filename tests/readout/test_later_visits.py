@@ -103,7 +103,7 @@ def test_the_simulation_shows_the_bias_that_the_check_of_attrition_removes():
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        ({"aggregate": "sum"}, "needs aggregate: mean or each"),
+        ({"aggregate": "max"}, "needs aggregate: mean, each, sum or count"),
         ({"kind": "quantile", "quantile": 0.95}, "cannot be used with quantiles"),
         ({"window": "1d"}, "must be shorter than window"),
         ({"after": "2d"}, "must be longer than after"),

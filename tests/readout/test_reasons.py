@@ -36,7 +36,7 @@ BETTER = {"solved": 0.7}
         pytest.param(
             BETTER,
             {},
-            "Continue the test until about 22 June",
+            "Continue the test until about 23 June",
             "Better on solved (+10.0 points), but reopened and refunds could still be worse than the margin allows.",
             id="guardrails are open",
         ),
@@ -102,7 +102,7 @@ BETTER = {"solved": 0.7}
         pytest.param(
             BETTER,
             {"more": "  minimumUnits: 15000\n"},
-            "Continue the test until about 21 June",
+            "Continue the test until about 22 June",
             "It is too early to tell: control has 10,000 of the 15,000 units that the flag file asks for, and will "
             "have them around 21 June.",
             id="too few units",
@@ -144,7 +144,7 @@ def test_an_undecided_metric_is_listed_once_for_the_worst_variation():
     reopened, refunds = undecided_metrics(found)
     assert (reopened.row.name, refunds.row.variation, refunds.allowed) == ("reopened", "small", "11.0%")
     assert float(refunds.could_be.rstrip("%")) > 11
-    assert refunds.known == "25 June"
+    assert refunds.known == "29 June"
     assert explanation.headline(found) == "Continue the test until about 25 June"
 
 

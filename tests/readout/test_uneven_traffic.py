@@ -96,7 +96,7 @@ def test_a_bot_in_control_neither_hides_failures_nor_causes_a_win(tmp_path):
         play.call(1 + number / 2_000, "script", "control", rate=0, ran={"failed": number % 2 == 0})
     result = play.read()
     assert (status(result, "execution"), row(result).verdict) == ("broken", "open")
-    assert "rests on the unit 'script'" in " ".join([*(proof.text for proof in result.proofs), *result.notes])
+    assert "The unit 'script' has" in " ".join([*(proof.text for proof in result.proofs), *result.notes])
 
 
 @pytest.mark.nightly
@@ -117,7 +117,9 @@ def test_one_customer_cannot_cause_a_win(tmp_path, attributes, gain_of_others, p
         )
     result = play.read()
     assert result.proposal == proposal
-    assert ("rests on the customer_id 'acme'" in said(result)) == (proposal == "continue")
+    assert ("the result is different" in said(result) and "customer_id 'acme'" in said(result)) == (
+        proposal == "continue"
+    )
 
 
 @pytest.mark.nightly
@@ -151,7 +153,7 @@ def test_a_small_customer_with_much_of_the_total_cannot_cause_a_win(tmp_path):
         customer = "acme" if number % 25 == 0 else unit
         cost = 1 if customer != "acme" else 50 if variation == "control" else 1
         play.call(day, unit, variation, cost=cost, ran={"attributes": {"customer_id": customer}})
-    assert "rests on the customer_id 'acme'" in said(play.read())
+    assert "The customer_id 'acme' has 66% of a variation's total" in said(play.read())
 
 
 @pytest.mark.slow
@@ -361,9 +363,13 @@ def test_the_forecast_uses_the_variance_of_a_noisy_candidate():
     assert refunds.ready_at > observed.as_of + timedelta(days=14)
 
 
-def test_the_forecast_uses_the_observed_difference_if_it_keeps_a_metric_open():
-    observed = in_state("ab", BETTER | {"refunds": 0.109}, margins={"refunds": 0.01})
-    assert row(readout(observed), "refunds").ready_at > observed.as_of + timedelta(days=14)
+def test_the_forecast_is_later_for_an_observed_loss_and_assumes_that_a_significant_loss_lasts():
+    def due(refunds, units):
+        observed = in_state("ab", BETTER | {"refunds": refunds}, margins={"refunds": 0.01}, units=units)
+        return row(readout(observed), "refunds").ready_at - observed.as_of
+
+    assert due(0.109, 10_000) > due(0.103, 10_000) > timedelta(0)
+    assert due(0.109, 100_000) > timedelta(days=100)
 
 
 @pytest.mark.parametrize(
@@ -384,4 +390,4 @@ def test_an_imported_test_counts_as_ended_and_gets_no_verdict_from_guesses(candi
 
 def test_an_imported_test_says_how_many_units_it_would_have_needed():
     result = readout(replace(in_state("ab", BETTER, units=1_000), imported=ImportFindings()))
-    assert {unknown.known for unknown in undecided_words.undecided_metrics(result)} == {"with about 31,000 units"}
+    assert {unknown.known for unknown in undecided_words.undecided_metrics(result)} == {"with about 35,000 units"}
