@@ -51,18 +51,7 @@ def compute_readout(
     from readout.observe.lake import observe
 
     engine = choose_engine(settings, flag_key, experiment)
-    is_current = experiment is None  # an earlier experiment rarely changes
-    return readout(
-        observe(
-            settings.lake,
-            flag_key,
-            now,
-            experiment=experiment,
-            open_engine=engine,
-            progress=progress,
-            is_repeated=is_current,
-        )
-    )
+    return readout(observe(settings.lake, flag_key, now, experiment=experiment, open_engine=engine, progress=progress))
 
 
 def stored_readout(
