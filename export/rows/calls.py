@@ -110,7 +110,11 @@ class Calls:
         """These calls, without the outcomes that have no attempt, and after `settle_bills`."""
         is_paired = self.attempt >= 0
         attempt = self.attempt[is_paired]
-        outcomes = self.outcomes.at(is_paired).settle_bills(self.attempts, attempt)
+        sent = self.outcomes.at(is_paired)
+        # A client's outcome has found its attempt by ID. Only its request shows that a gateway may have repeated it.
+        requests = np.where(sent.is_from_client, self.attempts.request_key[attempt], sent.request_key)
+        settled = replace(sent, request_key=requests).settle_bills(self.attempts, attempt)
+        outcomes = replace(settled, request_key=sent.request_key)
         reports = self.reports if is_paired.all() else self.reports.filter(is_paired)
         return replace(self, reports=reports, outcomes=outcomes, attempt=attempt)
 

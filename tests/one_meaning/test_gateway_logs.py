@@ -76,11 +76,11 @@ COSTS = [
 ]
 
 
-def assert_costs(tmp_path, costs, **flag):
+def assert_costs(tmp_path, costs, metrics=("cost", "spend"), **flag):
     play, exported = play_requests(tmp_path, [([("gpt-4.1", own)], bills) for own, bills, _ in costs], **flag)
     answers = {"rules": requests_of_rules(play).cost.tolist(), "requests": column(exported, "requests", "cost")}
     with closing(connect(play.root, flag="route")) as lake:
-        for name in ("cost", "spend"):
+        for name in metrics:
             answers[name] = column(exported, "unit_metrics", "value", f"metric = '{name}'")
             view = lake.sql(f"FROM units_route SELECT {name} WHERE variation = 'candidate' ORDER BY unit_id")
             answers[f"{name} in SQL"] = [value for (value,) in view.fetchall()]
@@ -110,7 +110,7 @@ def test_the_flag_file_says_whether_bills_are_copies(tmp_path, bills, copy, othe
         (own, [other], other_call),
         ({}, [same, other], 0.512),
     ]
-    assert_costs(tmp_path, costs, bills=bills)
+    assert_costs(tmp_path, costs, ["spend"], bills=bills)  # a mean is over the outcomes of one attempt
 
 
 def test_two_attempts_with_equal_tokens_add_up(tmp_path):

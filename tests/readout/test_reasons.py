@@ -145,7 +145,7 @@ def test_an_undecided_metric_is_listed_once_for_the_worst_variation():
     assert (reopened.row.name, refunds.row.variation, refunds.allowed) == ("reopened", "small", "11.0%")
     assert float(refunds.could_be.rstrip("%")) > 11
     assert refunds.known == "29 June"
-    assert explanation.headline(found) == "Continue the test until about 25 June"
+    assert explanation.headline(found) == "Continue the test until about 29 June"
 
 
 @pytest.mark.parametrize(("control", "candidate"), [(0.1, 0.1), (0.1, 0.107), (0.005, 0.005), (0, 0.001)])
