@@ -52,7 +52,7 @@ def drawn(request, tmp_path_factory):
 
 @pytest.mark.nightly
 def test_the_reference_model_and_data_generators_cover_every_metric_option(drawn):
-    without_effect_on_values = {"goal", "margin", "measured_in"}
+    without_effect_on_values = {"goal", "margin", "measured_in", "values", "cuped", "cap"}  # in facts and rules
     assert {*MetricDefinition.model_fields, *RatioDefinition.model_fields} - without_effect_on_values == model.FIELDS
     metrics = [metric for seed in range(5) for metric in draw_metrics(random.Random(seed)).values()]  # noqa: S311
     assert {*map(to_snake, set().union(*metrics))} >= model.FIELDS
@@ -214,7 +214,8 @@ def test_severe_issues_and_missing_telemetry_see_all_their_events(drawn):
         earlier = [each for each in exposures if each.unit == check.unit and each.time <= check.time + model.EARLINESS]
         just_before = [each for each in earlier if each.time >= check.time - 60]
         checks += [check] * ({each.variation for each in just_before or earlier} == {"candidate"})
-    reports = {(each.unit, each.time) for each in checks if each.fields["severity"] == "severe" and each.fields["v"]}
+    findings = (each for each in checks if abs(each.fields["v"]) >= 0.5)
+    reports = {(each.unit, each.time) for each in findings if each.fields["severity"] == "severe"}
     severe = drawn.detectors["severe"]
     signals = find_signal_changes(
         severe, drawn.history.observations["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {}
