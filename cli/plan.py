@@ -65,8 +65,8 @@ def plan(
     )
     if not figures.summaries:
         raise SettingsError(
-            f"the lake has no figures of {flag} yet, as they need control's calls under that flag; give "
-            "control's value, such as --baseline 64%"
+            f"the lake has no figures of {flag} yet; give control's value, such as --baseline 64%, "
+            "or let control run under the flag first"
         )
     result = compute_plan(contract, figures, change)
     if change and not any(metric.change == change and metric.control is not None for metric in result.metrics):
