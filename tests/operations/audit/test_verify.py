@@ -345,7 +345,7 @@ def test_a_lake_written_by_a_stricter_decoder_passes_the_audit(monkeypatch: pyte
         patch.setattr("pipeline.validate.spellings.SpellingReader.read", lambda *_: None)
         patch.setattr("pipeline.validate.envelopes.BOM_UTF8", b"none")
         strict = MODELS["outcome"].model_validate_json
-        patch.setattr("pipeline.validate.validator.read_event", lambda _kind, text: (strict(text), ()))
+        patch.setattr("pipeline.validate.validator.read_event", lambda _kind, text, **_: (strict(text), ()))
         lab = Lab()
         open_lake(lab.storage, lambda: "lake")
         writer = lab.writer()
