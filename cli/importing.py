@@ -24,9 +24,9 @@ from operations.importing.choices import (
     parse_condition,
 )
 from operations.importing.job import ImportDialogue, ImportJob, ImportRequest, ImportResult
-from operations.importing.matching_rows import RowMeaning
 from operations.memory import gc_disabled
 from runtime.settings import load
+from sinks.imports import RowMeaning
 from unit_metrics.files.cells import DateOrder
 
 _MAX_SHOWN_ROWS: Final = 20

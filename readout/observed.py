@@ -120,6 +120,10 @@ EMPTY_SAMPLE: Final = MetricSample(None, 0, 0, 0.0)
 SamplePair = ControlAndCandidate[MetricSample]
 
 
+def value_or_zero(sample: MetricSample | None) -> float:
+    return sample.summary.value if sample and sample.summary else 0.0
+
+
 @dataclass(frozen=True, slots=True)
 class CumulativeSamples:
     """A metric for all units that entered by a time."""

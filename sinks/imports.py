@@ -12,6 +12,8 @@ from sinks.committing.lineage import open_lake
 from sinks.folders import Folder
 from sinks.storage import Storage
 
+RowMeaning = Literal["corrections", "further"]
+
 
 class ImportFindings(msgspec.Struct, frozen=True):
     """What keeps an imported test from being decided. Each text is a whole sentence."""
@@ -41,7 +43,7 @@ class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
     began_lake: bool = False
     """Whether the lake was empty before this import. If so, all events of the lake come from recorded imports."""
     findings: ImportFindings
-    matching_rows: Literal["corrections", "further"] | None = None
+    matching_rows: RowMeaning | None = None
     """What its user has said of its rows with the unit and time of earlier rows."""
 
 

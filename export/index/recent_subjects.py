@@ -24,7 +24,7 @@ from export.index.subjects import (
     select_entries,
     with_calls,
 )
-from sinks.formats.arrays import Integers, expand_ranges, is_run_start
+from sinks.formats.arrays import Integers, expand_ranges, is_in_sorted, is_run_start
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 
 KEYS_PER_RUN: Final = 8_000_000
@@ -108,8 +108,7 @@ class RecentSubjects:
         first_hour = self._hours_of(keys).min()
         for run in reversed(self._runs):
             if run.last_hour >= first_hour:
-                stored = _open(run)
-                keys = keys[stored.take(stored.searchsorted(keys), mode="clip") != keys]
+                keys = keys[~is_in_sorted(keys, _open(run))]
         if not len(keys):
             return
 

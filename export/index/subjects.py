@@ -19,7 +19,7 @@ from export.index.record_hashes import (
     Records,
     SubjectKind,
 )
-from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
+from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_in_sorted, is_run_start
 
 HOUR_BITS: Final = 15
 SUFFIX_BITS: Final = 16
@@ -158,7 +158,7 @@ class _HashSet:
     def contains(self, hashes: npt.NDArray[np.integer]) -> Booleans:
         is_found: Booleans = self._may_have.take(hashes.astype(np.int64) & self._mask)
         candidates = hashes[is_found].astype(np.uint64)
-        is_found[is_found] = self._hashes.take(self._hashes.searchsorted(candidates), mode="clip") == candidates
+        is_found[is_found] = is_in_sorted(candidates, self._hashes)
         return is_found
 
 

@@ -25,7 +25,7 @@ from export.rows.request_rules import NO_FLAG, NUMBERS, CallRecords, Reports, Re
 from export.rows.shares import Shares
 from export.rows.unassigned import UnitAliases, with_exposure_columns
 from export.specs import EVENTS
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_in_sorted, to_microseconds
 from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set
 from unit_metrics.kernel.bills import pack_tokens
 from unit_metrics.kernel.call_outcomes import OutcomePreference, durations, read_outcome_columns
@@ -113,7 +113,7 @@ class CallReader:
                 is_kept = np.ones(file.metadata.row_group(group).num_rows, bool)
                 if units is not None:
                     found = hash_texts(file.read_row_group(group, ["unit_id"], use_threads=False)["unit_id"])
-                    is_kept = units.take(units.searchsorted(found), mode="clip") == found
+                    is_kept = is_in_sorted(found, units)
                 if is_kept.any():
                     rows = file.read_row_group(group, columns, use_threads=False)
                     for name in {*columns}.difference(rows.column_names):  # as in the files of version 0.14.0

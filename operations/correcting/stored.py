@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
@@ -34,8 +35,8 @@ from sinks.formats.arrays import (
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.snapshot import longest_window_of
 from sinks.storage import open_storage
-from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set
-from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects
+from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
+from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects, read_marker
 from unit_metrics.kernel.duplicates import COPY_KEY_SQL, Copies, rank_versions, read_positions
 from unit_metrics.lake.connection import translated_errors
 from unit_metrics.lake.retries import retry_on_compaction
@@ -129,13 +130,13 @@ def read_outcomes(lake: str, selection: OutcomeSelection) -> StoredOutcomes:
     is_unknown = ~is_selected & _may_have_lost_attributes(outcomes, selection, contracts)
     obstacles: Mapping[Obstacle, Booleans] = {
         "attribute": is_unknown,
-        "own_time": has_own_time(lambda name: _read_marker(outcomes, name)),
+        "own_time": has_own_time(partial(read_marker, outcomes)),
         "old_format": (_has_flag(outcomes) & is_set(outcomes["checksum"].is_null())),
         "no_id": ~_would_be_matched(records, counted),
     }
     obstacle = np.select([*obstacles.values()], [np.array(name, object) for name in obstacles], np.array(None))
 
-    is_deleted = ~np.isnan(_read_marker(outcomes, DELETED_MARKER))
+    is_deleted = ~np.isnan(read_marker(outcomes, DELETED_MARKER))
     chosen = np.flatnonzero((is_selected | is_unknown) & ~is_deleted)
     chosen = chosen[np.argsort(to_microseconds(outcomes["event_time"])[chosen], kind="stable")]
     rows = expand_ranges(starts[chosen], sizes[chosen])
@@ -181,7 +182,7 @@ def _group_by_outcome(records: pa.Table) -> tuple[pa.Table, Integers]:
 def _would_be_matched(records: pa.Table, counted: Integers) -> Booleans:
     """Return for which outcomes readers would find the original of a correction, given the records that count."""
     stored = _to_kernel(records)
-    old_versions = np.nan_to_num(_read_marker(records, VERSION_MARKER)[counted], nan=NO_VERSION)
+    old_versions = np.nan_to_num(read_marker(records, VERSION_MARKER)[counted], nan=NO_VERSION)
     distinct, index = np.unique(old_versions, return_inverse=True)
     new_versions = np.array([*map(next_version, distinct.tolist())])[index]
 
@@ -247,8 +248,8 @@ def _may_have_lost_attributes(
 def _to_kernel(records: pa.Table) -> Versions:
     subject = hash_subjects(records["event_id"], records["scope"].to_numpy().view(np.int64))
     return Versions(
-        subject=subject * ~has_own_time(lambda name: _read_marker(records, name)),
-        version=rank_versions(_read_marker(records, VERSION_MARKER)),
+        subject=subject * ~has_own_time(partial(read_marker, records)),
+        version=rank_versions(read_marker(records, VERSION_MARKER)),
         copy=records["copy"].to_numpy().view(np.int64),
         time=to_microseconds(records["event_time"]),
         has_flag=_has_flag(records),
@@ -269,7 +270,3 @@ def _to_versions(records: pa.Table) -> list[StoredVersion]:
 
 def _has_flag(records: pa.Table) -> Booleans:
     return DictionaryColumn.encode(records["flag_key"]).where(bool)
-
-
-def _read_marker(records: pa.Table, name: str) -> Floats:
-    return np.asarray(map_lookup(records["values"], name).to_numpy(zero_copy_only=False))

@@ -26,7 +26,7 @@ from operations.importing.destinations import KafkaDestination, LocalLake
 from operations.importing.flag_choice import FlagChooser
 from operations.importing.history import ImportHistory, choices_of, distinct_files, file_digests
 from operations.importing.inputs import ImportInputs
-from operations.importing.matching_rows import MatchingRows, RowMeaning, UnexplainedRows, first_match_between_files
+from operations.importing.matching_rows import MatchingRows, UnexplainedRows, first_match_between_files
 from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
 from operations.importing.spool import EventSpool, ImportOverlap, SkippedRow, SpooledEvent
 from operations.importing.starter import ask_about_new_events, generate_starter, has_guesses, save_starter
@@ -34,7 +34,7 @@ from pipeline.flag_files.directory import load_contracts
 from runtime.clock import Clock
 from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
-from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import
+from sinks.imports import ImportFindings, ImportRecord, RowMeaning, read_imports, write_import
 from sinks.storage import open_storage
 from sinks.storage.paths import exists
 from unit_metrics.files.delimited import BadRow

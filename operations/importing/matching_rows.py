@@ -6,7 +6,7 @@ a unit may also have two real rows in one second or on one day. The data cannot 
 # ruff: noqa: S608 - SQL is composed of our own names
 
 from collections.abc import Iterable
-from typing import Final, Literal
+from typing import Final
 
 import pyarrow as pa
 
@@ -15,8 +15,6 @@ from contracts.errors import SettingsError
 from contracts.wire.markers import VERSION_MARKER
 from operations.importing.spool import EVENT_KEY, EventSpool
 from unit_metrics.files.delimited import BadRow
-
-RowMeaning = Literal["corrections", "further"]
 
 _NAME: Final = "concat_ws('/', kind, flag_key, event)"
 _ROW_ID: Final = r"'^[0-9a-f]{16}[-/]\d+'"  # the hash of a row or file with a number; its events' IDs begin with it

@@ -4,6 +4,7 @@ Corrections change a fact's metrics, but no fate: the join may have kept the ori
 duplicate. Only the outcomes of one window correct each other, so a fact does not depend on when windows close.
 """
 
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -13,8 +14,8 @@ from contracts.wire.markers import VERSION_MARKER
 from pipeline.join.fates import DUPLICATE, JOINED, EventFates, JoinEvents
 from pipeline.join.open_events import CloseInput, pieces_at
 from sinks.formats.arrays import Booleans, Integers, map_lookup, to_mask
-from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts
-from unit_metrics.kernel.corrections import Versions, has_own_time, hash_subjects
+from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts
+from unit_metrics.kernel.corrections import Versions, has_own_time, hash_subjects, read_marker
 from unit_metrics.kernel.duplicates import rank_versions
 
 
@@ -61,9 +62,5 @@ def find_counted_outcomes(
 
 def _read_versions(outcomes: pa.Table, window: Integers) -> tuple[Integers, Integers]:
     """Return the columns `subject` and `version` of `Versions`."""
-
-    def read_marker(name: str) -> Floats:
-        return np.asarray(map_lookup(outcomes["values"], name).to_numpy(zero_copy_only=False))
-
     subject = hash_subjects(outcomes["event_id"], hash_rows(window, hash_texts(outcomes["event"])))
-    return subject * ~has_own_time(read_marker), rank_versions(read_marker(VERSION_MARKER))
+    return subject * ~has_own_time(partial(read_marker, outcomes)), rank_versions(read_marker(outcomes, VERSION_MARKER))

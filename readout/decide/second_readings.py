@@ -20,7 +20,15 @@ from contracts.text.formatting import count_of, share
 from contracts.text.one_line import shorten
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
 from readout.format import capitalize_first, join_names, moment, plain, shortlist
-from readout.observed import CandidateStats, DoubtedIds, MetricSample, MetricStats, ObservedRelease, SamplePair
+from readout.observed import (
+    CandidateStats,
+    DoubtedIds,
+    MetricSample,
+    MetricStats,
+    ObservedRelease,
+    SamplePair,
+    value_or_zero,
+)
 from readout.result import ReasonCode
 
 DIFFERING_COPIES_FIX: Final = (
@@ -212,13 +220,13 @@ class SecondReadings:
         )
         control = stats.overall.control
         as_mean = metric if isinstance(metric, RatioMetric) else replace(metric, kind="mean", per_call=False)
-        if metric.margin and _value(control):  # the mean is of the units that have a number
+        if metric.margin and value_or_zero(control):  # the mean is of the units that have a number
             with_number = control.units_with_rows / control.units / control.value_share
-            relative_margin = metric.margin.in_unit_of(_value(control)) / abs(_value(control))
+            relative_margin = metric.margin.in_unit_of(value_or_zero(control)) / abs(value_or_zero(control))
             relative_margin *= 1 if metric.margin.is_relative or control.parts else with_number
             as_mean = replace(as_mean, margin=Margin(relative_margin, is_relative=True))
         rated = control.parts[number] if control.parts else control
-        has_no_noes = _value(rated) >= NEARLY_ALL_SHARE and not rated.units_with_zero
+        has_no_noes = value_or_zero(rated) >= NEARLY_ALL_SHARE and not rated.units_with_zero
         for reading in _sampled("scale", stats, question):
             yield replace(reading, metric=as_mean, must_confirm=has_no_noes)
 
@@ -244,8 +252,8 @@ class SecondReadings:
         """Reduce the contrast, since another variation's model may have written the answers."""
         rates = self._stats.calls.rates
         if "handover" in rates:
-            fallbacks = _value(rates["fallback"]) + _value(rates["control_fallback"])
-            handovers = _value(rates["handover"]) + _value(rates["control_handover"]) - fallbacks
+            fallbacks = value_or_zero(rates["fallback"]) + value_or_zero(rates["control_fallback"])
+            handovers = value_or_zero(rates["handover"]) + value_or_zero(rates["control_handover"]) - fallbacks
             yield SecondReading("handover", stats.overall, self.handover_question(), lost_contrast=handovers)
 
     def _with_history(self, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
@@ -320,17 +328,13 @@ def _sampled(cause: str, stats: MetricStats, question: Question) -> Iterator[Sec
     return (SecondReading(cause, pair, question) for pair in stats.second_readings.get(cause, ()))
 
 
-def _value(sample: MetricSample | None) -> float:
-    return sample.summary.value if sample and sample.summary else 0.0
-
-
 def _with_further_events(pair: SamplePair, count: int) -> SamplePair:
     """Return a sum, a count or a ratio of these, with further events of the usual amount in the candidate."""
     candidate = pair.candidate
     if candidate.summary is None:
         return pair
     totals: Sequence[MetricSample] = [sample.parts[0] if sample.parts else sample for sample in pair]
-    amount = max(_value(total) * total.units / max(total.units_with_rows, 1) for total in totals) or 1
-    denominator = _value(candidate.parts[1]) if candidate.parts else 1
+    amount = max(value_or_zero(total) * total.units / max(total.units_with_rows, 1) for total in totals) or 1
+    denominator = value_or_zero(candidate.parts[1]) if candidate.parts else 1
     value = candidate.summary.value + count * amount / candidate.units / (denominator or 1)
     return pair._replace(candidate=replace(candidate, summary=replace(candidate.summary, value=value)))

@@ -19,7 +19,7 @@ from signals.rules.segment_harm import SegmentHarmDetector
 from signals.rules.severe_issue import SevereIssueDetector
 from signals.unit_values.observations import Observations, concatenate
 from signals.unit_values.timeline import reentry_period
-from sinks.formats.arrays import Booleans, Integers
+from sinks.formats.arrays import Integers, is_in_sorted
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -113,7 +113,7 @@ class RuleChunks:
 
     def _read(self, span: TimeSpan) -> Iterator[Observations]:
         for sample in self.events.observations.read(self._detector.key, span, self._one_in):
-            yield sample if self._members is None else sample.at(self._are_members(sample.unit, self._members))
+            yield sample if self._members is None else sample.at(is_in_sorted(sample.unit, self._members))
 
     def _find_earlier_exposures(self) -> list[Observations]:
         """Return all exposures of the units that have a finding without a flag, which may come at any delay."""
@@ -121,10 +121,6 @@ class RuleChunks:
         units = flagless.flagless_findings.subject
         pieces = self._read(ALL_TIME) if len(units) else ()
         return [piece.at(piece.is_exposure & np.isin(piece.unit, units)) for piece in pieces]
-
-    @staticmethod
-    def _are_members(units: Integers, members: Integers) -> Booleans:
-        return np.asarray(members.take(np.searchsorted(members, units), mode="clip") == units)
 
     def _find_members(self, detector: SegmentHarmDetector) -> Integers:
         members = set[int]()

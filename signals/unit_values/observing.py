@@ -52,7 +52,7 @@ from sinks.formats.arrays import (
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set
 from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, read_checksums
-from unit_metrics.kernel.corrections import has_own_time, hash_subjects
+from unit_metrics.kernel.corrections import has_own_time, hash_subjects, read_marker
 from unit_metrics.kernel.duplicates import COPY_COLUMNS, hash_copies, rank_versions, read_positions
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
 from unit_metrics.kernel.event_readings import find_unreadable, read_field
@@ -200,9 +200,9 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
     rows.key = hash_rows(rows.unit, hash_copies(events) + has_flag)
     rows.checksum = read_checksums(events)
     rows.subject = hash_subjects(events["event_id"], hash_rows(rows.unit) + has_flag)
-    rows.version = rank_versions(_read_marker(events, VERSION_MARKER))
+    rows.version = rank_versions(read_marker(events, VERSION_MARKER))
     if rows.version.any():
-        rows.subject[has_own_time(partial(_read_marker, events))] = 0
+        rows.subject[has_own_time(partial(read_marker, events))] = 0
 
     if part.needs_requests:
         rows = observe_steps(part, rows, events)
@@ -220,7 +220,7 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
 def _is_unmarked_retry(events: pa.Table) -> Booleans:
     """Return which outcomes keep their own time although they lack `MOVED_MARKER`, which explains why."""
     has_declared_id = is_set(pc.invert(pc.match_substring_regex(events["event_id"].cast(pa.string()), CONTENT_SUFFIX)))
-    version = _read_marker(events, VERSION_MARKER)
+    version = read_marker(events, VERSION_MARKER)
     is_dated_earlier = to_microseconds(events["event_time"]) + ALLOWED_EARLINESS <= version
     return np.asarray(has_declared_id & is_dated_earlier & (version <= MAX_TIME))
 
@@ -272,10 +272,6 @@ def _read_values(metric: Metric, events: pa.Table) -> Floats:
         else:
             meets_conditions &= meet_conditions([condition], events)
     return np.where(meets_conditions, values, IGNORED)
-
-
-def _read_marker(events: pa.Table, marker: str) -> Floats:
-    return np.asarray(map_lookup(events["values"], marker), np.float64)
 
 
 def _has_flag(events: pa.Table) -> bool:

@@ -149,6 +149,11 @@ def to_mask(column: pa.BooleanArray) -> Booleans:
     return is_set[column.offset :].view(np.bool_)
 
 
+def is_in_sorted(values: npt.NDArray[Any], members: npt.NDArray[Any]) -> Booleans:
+    """Like `np.isin`, for `members` that are in ascending order and not empty."""
+    return np.asarray(members.take(members.searchsorted(values), mode="clip") == values)
+
+
 def filter_array(array: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]:
     """Like `array[is_kept]`, but without a copy if all rows are kept."""
     return array if is_kept.all() else array[is_kept]

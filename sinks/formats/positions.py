@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from sinks.committing.manifest import PartitionLog, Range
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_in_sorted
 
 POSITION_COLUMNS: Final = ["generation", "topic", "partition", "offset"]
 ORIGIN_COLUMNS: Final = ["origin_generation", "origin_partition"]
@@ -41,9 +41,7 @@ def is_in_offsets(records: pa.Table, offsets: OffsetsByLog) -> Booleans:
         if len(sorted_offsets):
             in_log = logs.codes == code
             row_offsets = records["offset"].to_numpy()[in_log]
-            is_among[in_log] = (
-                np.take(sorted_offsets, np.searchsorted(sorted_offsets, row_offsets), mode="clip") == row_offsets
-            )
+            is_among[in_log] = is_in_sorted(row_offsets, np.asarray(sorted_offsets))
     return is_among
 
 

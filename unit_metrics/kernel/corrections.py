@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 from contracts.durations import Duration
 from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
-from sinks.formats.arrays import Booleans, Integers, as_array, is_run_start
+from sinks.formats.arrays import Booleans, Integers, as_array, is_run_start, map_lookup
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set, min_by_group, unit_time_keys
 from unit_metrics.kernel.duplicates import HashTexts, rank_versions
 
@@ -81,9 +81,14 @@ def hash_subjects(
     return hash_rows(hash_ids(ids).view(np.int64), scope) & ~_HAS_ID | is_set(ids.is_valid())
 
 
-def has_own_time(read_marker: Callable[[str], Floats]) -> Booleans:
+def read_marker(events: pa.Table, marker: str) -> Floats:
+    """Return a marker among each event's values; NaN if the event lacks it."""
+    return np.asarray(map_lookup(events["values"], marker), np.float64)
+
+
+def has_own_time(read: Callable[[str], Floats]) -> Booleans:
     """Return which outcomes keep their own time, such as changes of a database row. They are no corrections."""
-    return np.asarray(np.logical_or.reduce([~np.isnan(read_marker(marker)) for marker in OWN_TIME_MARKERS]))
+    return np.asarray(np.logical_or.reduce([~np.isnan(read(marker)) for marker in OWN_TIME_MARKERS]))
 
 
 def _correct(rows: Versions, within: Duration) -> Corrected:

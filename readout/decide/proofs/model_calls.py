@@ -15,7 +15,7 @@ from readout.decide.proofs.answers import answer_objections, summarise_answers
 from readout.decide.proofs.proof import Proof, against_control, share_metric
 from readout.decide.questions import objection_of
 from readout.format import join_names, shortlist
-from readout.observed import EMPTY_SAMPLE, FAILURE_RATE, FALLBACK_RATE, MetricSample
+from readout.observed import EMPTY_SAMPLE, FAILURE_RATE, FALLBACK_RATE, MetricSample, value_or_zero
 from readout.statistics import single_mean_bounds
 from readout.thresholds import (
     DEAD_ROUTE_SHARE,
@@ -108,9 +108,9 @@ def _summarise(assessment: CandidateAssessment) -> str:
     text = _summarise_route(assessment)
 
     if candidate.summary and _reports_calls(assessment):
-        text += f"; {amount(_share_or_zero(candidate), 'proportion')} of its requests failed or were cancelled"
+        text += f"; {amount(value_or_zero(candidate), 'proportion')} of its requests failed or were cancelled"
         if control.summary:
-            text += f", against {amount(_share_or_zero(control), 'proportion')} in {names.control}"
+            text += f", against {amount(value_or_zero(control), 'proportion')} in {names.control}"
     if incidents := _paused_incidents(assessment):
         text += f". That leaves out the {noun_for(len(incidents), 'incident')} {shortlist(incidents)}"
     if any(calls.retried):
@@ -133,7 +133,7 @@ def _guessed_requests(assessment: CandidateAssessment) -> str:
 def _reports_calls(assessment: CandidateAssessment) -> bool:
     """Return whether exposures say what ran, or that it failed. Otherwise a failure rate of 0% would be a guess."""
     calls = assessment.stats.calls
-    return calls.unknown_route_share < 1 or any(map(_share_or_zero, calls.unanswered.overall))
+    return calls.unknown_route_share < 1 or any(map(value_or_zero, calls.unanswered.overall))
 
 
 def _summarise_route(assessment: CandidateAssessment) -> str:
@@ -167,18 +167,18 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
     if not assessment.is_comparable:
         return
 
-    usual_rate = max(_share_or_zero(calls.unanswered.overall.control), _share_or_zero(calls.latest_unanswered.control))
+    usual_rate = max(value_or_zero(calls.unanswered.overall.control), value_or_zero(calls.latest_unanswered.control))
     if _lower_limit(assessment, calls.latest_unanswered.candidate) > usual_rate + OUTAGE_SHARE:
         yield assessment.objection(
             Cause.OUTAGE,
-            share=_share_or_zero(calls.latest_unanswered.candidate),
+            share=value_or_zero(calls.latest_unanswered.candidate),
             control_share=usual_rate,
             stops_rollout=True,
         )
     ran_own_route_earlier = calls.own_route_share >= MIN_OWN_ROUTE_SHARE  # otherwise `_route_objections` reports it
     if ran_own_route_earlier and _falls_back_lately(assessment):
         against = against_control(calls.rates.get("control_latest_fallback"), assessment.names.control)
-        fallback_share = _share_or_zero(calls.latest_fallbacks)
+        fallback_share = value_or_zero(calls.latest_fallbacks)
         yield assessment.objection(Cause.FALLS_BACK, share=fallback_share, against=against, stops_rollout=True)
 
 
@@ -208,7 +208,7 @@ def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
     stats = assessment.stats.calls.unanswered
     without_dominants = [(dominant, dominant.others) for dominant in stats.dominant_units]
     for left_out, pair in [(None, stats.overall), *without_dominants]:
-        control_rate, candidate_rate = map(_share_or_zero, pair)
+        control_rate, candidate_rate = map(value_or_zero, pair)
         if assessment.is_comparable:
             is_worse = compare(pair, UNANSWERED, ComparisonCriteria(assessment.budget.calls())).finding == "worse"
             is_suspect = candidate_rate - control_rate > FAILURE_RATE_MARGIN
@@ -231,7 +231,7 @@ def _route_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
     """Yield at most one objection if a variation mostly ran another route than the flag file names."""
     calls = assessment.stats.calls
     control = assessment.names.control
-    control_drift_share = _share_or_zero(calls.rates.get("control_drift"))
+    control_drift_share = value_or_zero(calls.rates.get("control_drift"))
 
     if not assessment.stats.units.candidate:
         yield assessment.objection(Cause.NO_EXPOSURE)
@@ -256,7 +256,7 @@ def _handover_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObj
         > limit
         >= _lower_limit(assessment, rates.get("fallback", EMPTY_SAMPLE))
     ):
-        rate = share(_share_or_zero(with_handovers))
+        rate = share(value_or_zero(with_handovers))
         question = assessment.second_readings.handover_question()
         yield objection_of(question, f"{assessment.names.candidate}'s fallback rate is {rate}")
 
@@ -265,7 +265,7 @@ def _replaced_route_objection(assessment: CandidateAssessment) -> ReleaseObjecti
     """Return the objection that says what ran instead of the candidate's route: a fallback, control's, or another."""
     calls = assessment.stats.calls
     fallbacks = calls.rates.get("reported_fallback", calls.rates.get("fallback"))  # saved readouts may lack the first
-    fallback_share = _share_or_zero(fallbacks)
+    fallback_share = value_or_zero(fallbacks)
     replaced_share = max(fallback_share, calls.control_route_share)
     if replaced_share <= MIN_OWN_ROUTE_SHARE / 2:  # neither explains much
         return assessment.objection(
@@ -321,7 +321,3 @@ def _lower_limit(assessment: CandidateAssessment, sample: MetricSample) -> float
     standard_errors = assessment.budget.recent(metrics=1).critical_value(summary.count)
     bounds = single_mean_bounds(summary, standard_errors, rare=1)  # allows for one event that the sample missed
     return bounds.value - bounds.down
-
-
-def _share_or_zero(sample: MetricSample | None) -> float:
-    return sample.summary.value if sample and sample.summary else 0.0

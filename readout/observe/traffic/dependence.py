@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from readout.statistics import SPLIT_LEVEL, proportions_differ
-from sinks.formats.arrays import Booleans, Integers
+from sinks.formats.arrays import Integers, is_in_sorted
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cuped.assignments import Assignments
 from unit_metrics.entries.entries import UnitGroup
@@ -41,11 +41,7 @@ def _count_units(group: UnitGroup, assignments: Assignments, period_starts: Sequ
 
     counts = {}
     for flag, variations in assignments.items():
-        members = [_is_among(units[order], variations[name]) for name in sorted(variations)]
+        members = [is_in_sorted(units[order], variations[name]) for name in sorted(variations)]
         rows = [np.logical_or.reduce(members), *members]
         counts[flag] = np.array([np.bincount(period[row], minlength=len(period_starts)) for row in rows])
     return counts
-
-
-def _is_among(units: Integers, members: Integers) -> Booleans:
-    return np.equal(members.take(members.searchsorted(units), mode="clip"), units)
