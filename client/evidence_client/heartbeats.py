@@ -42,7 +42,8 @@ class HeartbeatSchedule:
         if now - self._interval_began_at >= INTERVAL_S:
             self._interval_began_at = now
             self._sent.clear()
-        due = [flag for flag in silent if (flag in flags or not flags) and (flag, route) not in self._sent]
+        undecided = [flag for flag in silent if flag in flags] if flags else silent
+        due = [flag for flag in undecided if (flag, route) not in self._sent]
         self._sent.update((flag, route) for flag in due)
         return [UNIT_PREFIX + flag for flag in due]
 

@@ -286,7 +286,8 @@ def states_at(rules: Mapping[str, RequestRules], versions: pa.ChunkedArray, time
     latest_change = DictionaryColumn(np.searchsorted(changes, times, "right") - 1, changes)
 
     def state_at(version: str | None, time: Instant) -> str | None:
-        return next((state for state, since in reversed(rules[version or NO_FLAG].states) if since <= time), None)
+        begun = [state for state, since in rules[version or NO_FLAG].states if since <= time]
+        return begun[-1] if begun else None
 
     return DictionaryColumn.encode(versions).zip_with(latest_change).map_to_strings(state_at)
 

@@ -114,7 +114,10 @@ def call_columns(titles: Collection[str]) -> dict[str, str]:
 def measured_before(title: str, titles: Iterable[str]) -> str | None:
     """Return the other column whose earlier values a column may have: `revenue` for `pre_revenue`."""
     match = re.fullmatch(f"(?:{_EARLIER})_(.+)|(.+?)_(?:{_EARLIER})", leaf_name(title))
-    return next((other for other in titles if match and leaf_name(other) == (match[1] or match[2])), None)
+    if match is None:
+        return None
+    later_name = match[1] or match[2]
+    return next((other for other in titles if leaf_name(other) == later_name), None)
 
 
 def looks_like_metric(title: str) -> bool:

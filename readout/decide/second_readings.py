@@ -334,7 +334,12 @@ def _with_further_events(pair: SamplePair, count: int) -> SamplePair:
     if candidate.summary is None:
         return pair
     totals: Sequence[MetricSample] = [sample.parts[0] if sample.parts else sample for sample in pair]
-    amount = max(value_or_zero(total) * total.units / max(total.units_with_rows, 1) for total in totals) or 1
+    amount = max(map(_mean_of_units_with_events, totals)) or 1
     denominator = value_or_zero(candidate.parts[1]) if candidate.parts else 1
     value = candidate.summary.value + count * amount / candidate.units / (denominator or 1)
     return pair._replace(candidate=replace(candidate, summary=replace(candidate.summary, value=value)))
+
+
+def _mean_of_units_with_events(total: MetricSample) -> float:
+    sum_of_all_units = value_or_zero(total) * total.units
+    return sum_of_all_units / max(total.units_with_rows, 1)

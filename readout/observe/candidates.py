@@ -132,11 +132,12 @@ class CandidateReader:
     def _second_sampler(self) -> SecondSampler:
         all_events, *copies = ID_RECOUNTS
         drops_events = any(doubted.drops_events for doubted in self._doubted_ids)
+        id_scopes = [all_events, *copies] if drops_events else [all_events]
         scopes = {
-            "doubted_ids": [all_events] * bool(self._doubted_ids) + copies * drops_events,
+            "doubted_ids": id_scopes if self._doubted_ids else [],
             "bills": [*filter(self._changes, [BILL_RECOUNTS[BillRule.COPIES]])],
             "equal_calls": [*filter(self._changes, [BILL_RECOUNTS[BillRule.FURTHER_CALLS]])],
-            "outage": [outage_scope(self.candidate)] * bool(self._outages),
+            "outage": [outage_scope(self.candidate)] if self._outages else [],
         }
         recounts = {
             cause: [replace(self, scope=scope, _measurements={})._sample for scope in own_scopes]  # noqa: SLF001 - own class

@@ -84,7 +84,8 @@ class SignalFilter:
         topics = _topics_of(signal)
         # Just after a move, a signal may also cite events of the former topics. Only the lake knows those.
         has_unknown_topic = self._history is not None and not topics <= history.keys()
-        return "another lake's topics" if topics and (topics.isdisjoint(own) or has_unknown_topic) else ""
+        has_no_own_topic = bool(topics) and topics.isdisjoint(own)
+        return "another lake's topics" if has_no_own_topic or has_unknown_topic else ""
 
 
 class SignalFeed:

@@ -181,8 +181,10 @@ def find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:
 def _may_have_bills(readings: UnitEvents) -> bool:
     """Return whether any call outcome names a request, but no flag or the same request as another call outcome."""
     named = np.flatnonzero(readings["request_key"])
-    has_flagless = (readings["named"][named] == ANY_VARIATION).any()
-    return bool(has_flagless or len(find_repeated(hash_rows(readings.unit[named], readings["request_key"][named]))))
+    if (readings["named"][named] == ANY_VARIATION).any():
+        return True
+    requests = hash_rows(readings.unit[named], readings["request_key"][named])
+    return len(find_repeated(requests)) > 0
 
 
 def _ends_with_other_variation(attempts: Attempts, requests: Requests) -> Booleans:

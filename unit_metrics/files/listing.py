@@ -109,7 +109,8 @@ def _check_folders(pattern: str) -> None:
     """
     steps = pattern.split("/")
     for depth, step in enumerate(steps):
-        above = "".join(f"{parent}/" for parent in steps[: depth + (step == "**")]) or "./"
+        parents = steps[: depth + 1] if step == "**" else steps[:depth]  # `**` also lists each folder that it finds
+        above = "".join(f"{parent}/" for parent in parents) or "./"
         for folder in glob.glob(above, recursive=True):  # noqa: PTH207 - the pattern is text
             if _is_temporary(folder.rstrip("/"), pattern):
                 continue

@@ -132,8 +132,7 @@ class _TestedFlag:
             if period is not None and period < max(ages) + NOTICE:
                 yield RetentionShortfall(self.contract.flag_key, rows, period, advised_days)
 
-        keeps_test = policy.events is not None and policy.events >= max(ages) + NOTICE
-        if keeps_test and policy.events and policy.events < with_history + NOTICE:
+        if policy.events and max(ages) + NOTICE <= policy.events < with_history + NOTICE:
             yield RetentionShortfall(self.contract.flag_key, "events", policy.events, advised_days, only_history=True)
 
     def _length_before_test(self, now: Instant) -> Duration:
@@ -191,11 +190,16 @@ def _start_of_history(contract: Contract, first_fact: Instant | None, manifests:
     until = contract.live_since if contract.states else first_fact
     if until is None or until == MAX_TIME or not contract.history_us:
         return None
-    times = [time for manifest in manifests for time in (manifest.first_windows or {}).values()]
-    times += [segment.min_event_time for manifest in manifests for segment in manifest.segments]
-    files = (file for manifest in manifests for file in manifest.files if file.table == "unit_events")
-    oldest = min([*times, *filter(None, (file.min_event_time for file in files))], default=until)
+    oldest = min((time for manifest in manifests for time in _earliest_times(manifest)), default=until)
     return max(oldest, until - contract.history_us) if oldest < until - DAY else None
+
+
+def _earliest_times(manifest: Manifest) -> list[Instant]:
+    """Return when a partition's facts of each flag file, its segments, and its files of events without a flag begin."""
+    of_facts = (manifest.first_windows or {}).values()
+    of_segments = (segment.min_event_time for segment in manifest.segments)
+    of_files = (file.min_event_time for file in manifest.files if file.table == "unit_events")
+    return [*of_facts, *of_segments, *filter(None, of_files)]
 
 
 def _first_facts(manifests: Iterable[Manifest], version: str) -> list[int]:

@@ -38,7 +38,8 @@ class HistoryMoments:
     @classmethod
     def of(cls, values: GroupValues, weights: Floats, *rows: Rows) -> Self | None:
         """Return the moments of at least one unit; None if the metric has no history. `weights` are of these rows."""
-        covariates = [column for part in values.parts or [values] for column in _covariates(part, *rows)]
+        parts = values.parts or [values]
+        covariates = [column for part in parts for column in _covariates(part, *rows)]
         if not covariates:
             return None
         sizes = np.ones(len(weights)) if values.size is None else take_rows(values.size, *rows)

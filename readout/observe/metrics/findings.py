@@ -1,7 +1,8 @@
 """Counts the units with severe findings: for all guardrails together, and for each guardrail."""
 
 from collections.abc import Iterator
-from functools import partial
+from functools import partial, reduce
+from operator import or_
 
 import numpy as np
 
@@ -37,13 +38,11 @@ def sample_low_values(cohort: Cohort) -> Iterator[SevereFindings]:
 
 def _find_masks(cohort: Cohort, bits: FindingBits, column: str) -> Iterator[tuple[bool, dict[str, int]]]:
     """Yield the bit of each guardrail that any unit has in a column: for all events, and then for confirmed events."""
-    marks_of_units = [marks for side in cohort.summarise(_count_marks, column) for marks in side or ()]
+    control, candidate = cohort.summarise(_count_marks, column)
+    seen_bits = reduce(or_, [*(control or ()), *(candidate or ())], 0)
     for is_confirmed in (False, True):
         masks = {name: bits.bit(name, is_confirmed=is_confirmed) for name in bits.guardrails}
-        yield (
-            is_confirmed,
-            {name: mask for name, mask in masks.items() if any(marks & mask for marks in marks_of_units)},
-        )
+        yield is_confirmed, {name: mask for name, mask in masks.items() if mask & seen_bits}
 
 
 def _sample_marks(cohort: Cohort, column: str, mask: int) -> Iterator[SamplePair]:
