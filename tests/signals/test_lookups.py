@@ -136,6 +136,8 @@ def test_a_low_value_is_a_finding_only_if_the_flag_file_says_so(
     stats = observe(tmp_path, "route", at(play.now)).candidates["candidate"]
     assert (bool(stats.findings), bool(stats.low_values)) == (severities == ["severe"], severities == ["warning"])
     [detector] = detectors_of(play.contract())
+    # A backtest ends at the flag's last event or at the workers' saved progress, which is rounded down.
+    SignalStore(play.storage).mark_evaluated(to_microseconds(at(1 + 2 * MINUTE)))
     past = read_history(tmp_path, [detector], play.contract().version, 0, to_microseconds(at(2)))
     assert [signal["severity"] for signal in backtest_rule(detector, past)["fired"]] == severities
 
