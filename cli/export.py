@@ -45,7 +45,7 @@ def tables(
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Write model_calls, requests, events_once, facts, record_problems, units, unit_metrics, results and segments.
+    """Write the analysts' tables, such as model_calls, requests, units, results and results_over_time.
 
     Exits 4 if a flag has failed, or if it names a file that needs your attention.
     """

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from export.digests import digest_of
-from operations.results.tables import effect_columns
+from operations.results.tables import effect_columns, over_time_columns
 from readout.result import MetricRow, SegmentRow
 from sinks.formats import tables as lake_tables
 from unit_metrics.views.unit_tables import UNIT_COLUMNS, VALUE_COLUMNS
@@ -150,7 +150,9 @@ RESULTS: Final = TableSpec(
 
 SEGMENTS: Final = TableSpec("segments", effect_columns(SegmentRow), version=2)
 
-OPTIONAL_TABLES: Final = (REQUESTS, MODEL_CALLS, FACTS, PROBLEMS, SEGMENTS)
-"""The export skips such a table if a user's folder has its name. Version 0.13.0 left these names free."""
+OVER_TIME: Final = TableSpec("results_over_time", over_time_columns())
+
+OPTIONAL_TABLES: Final = (REQUESTS, MODEL_CALLS, FACTS, PROBLEMS, SEGMENTS, OVER_TIME)
+"""The export skips such a table if a user's folder has its name. Earlier versions left these names free."""
 
 TABLES: Final = (EVENTS, UNITS, UNIT_METRICS, RESULTS, *OPTIONAL_TABLES)

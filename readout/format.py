@@ -7,10 +7,12 @@ from functools import partial
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
 from contracts.flags import Metric, RatioMetric, unit_kind
 from contracts.text.formatting import amount, count_of, digits, in_unit, plural
 from readout.live_result import ProvisionalMetric
-from readout.result import EffectRow
+from readout.result import EffectRow, TimePoint
 
 _NEGLIGIBLE_PERCENT: Final = 1e-3
 _MAX_NAMES_IN_SENTENCE: Final = 3
@@ -103,6 +105,13 @@ def interval(row: EffectRow) -> str:
     if display.low is None or display.high is None:
         return ""
     return f"{display.format_number(display.low)} to {display.format_number(display.high)}"
+
+
+def at_point(row: EffectRow, point: TimePoint, *, is_total: bool) -> EffectRow:
+    """Return a metric's row with the figures of a span. A total's change is relative: a day has only a part of it."""
+    names = ("control_value", "effect", "low", "high", "relative", "relative_low", "relative_high")
+    row = replace(row, **{name: getattr(point, name) for name in names})
+    return replace(row, kind="mean", is_share=False) if is_total else row
 
 
 class _EffectDisplay(NamedTuple):

@@ -17,7 +17,7 @@ from contracts.releases.summaries import ReleaseSummary
 from readout.dead_letter_result import Excuse
 from readout.live_result import ModelHealth, ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.release_result import ObservedPlan
-from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
+from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, SpanKind, TimeBasis, TraceRow
 from signals.responses import RollbackRecord
 from signals.signal import HarmKind
 from sinks.imports import ImportFindings
@@ -130,6 +130,20 @@ class CumulativeSamples:
 
     at: datetime
     pair: SamplePair
+
+
+@dataclass(frozen=True, slots=True)
+class SpanSamples:
+    """A metric for the events of some days."""
+
+    basis: TimeBasis
+    kind: SpanKind
+    start: int
+    end: int
+    """The first day, and the day after the last. They are counted from 1970, or from each unit's entry."""
+    pair: SamplePair
+    presence: ControlAndCandidate[float]
+    """The share of the units that have a value. If calls or denominators weigh, it is their number per unit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,6 +311,7 @@ class MetricStats:
     cap: CapEffect | None = None
     elapsed: float | None = None
     """For a sum so far: the share of the metric window that has passed for the average unit."""
+    over_time: Sequence[SpanSamples] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -81,6 +81,7 @@ ReasonCode = Literal[
     "provisional",
     "segment",
     "recent",
+    "later_visits",
     "returns",
     # Other reasons for a step, or for waiting
     "no_primary_metric",
@@ -346,11 +347,11 @@ class SegmentRow(EffectRow, frozen=True, kw_only=True):
     quantile_of: str | None = None
 
 
-HiddenHarmKind = Literal["segment", "recent", "threshold", "far_worse"]
+HiddenHarmKind = Literal["segment", "recent", "later_visits", "threshold", "far_worse"]
 
 
 class HarmRow(Struct, frozen=True, kw_only=True):
-    """Harm that verdicts may hide: in a segment, in recent traffic, beyond a threshold, or in provisional values."""
+    """Harm that verdicts may hide: in a part of the traffic, beyond a threshold, or in provisional values."""
 
     kind: HiddenHarmKind
     variation: str
@@ -399,6 +400,53 @@ class EffectTrend(Struct, frozen=True):
     name: str
     variation: str
     points: Sequence[TrendPoint]
+
+
+TimeBasis = Literal["calendar", "since_entry", "cumulative"]
+
+SpanKind = Literal["day", "week", "first", "latest", "all"]
+"""The `first` and `latest` days show whether an effect has changed. A cumulative result has `all` days."""
+
+
+class TimePoint(Struct, frozen=True, kw_only=True):
+    """The effect on a metric in a span of time."""
+
+    basis: TimeBasis
+    span: SpanKind
+    from_time: datetime | None = None
+    until_time: datetime | None = None
+    from_day: int | None = None
+    until_day: int | None = None
+    """Whole days since each unit's entry. A span includes its start, but not its end."""
+    control_units: int
+    units: int
+    control_value: float | None
+    value: float | None
+    effect: float
+    low: float
+    high: float
+    relative: float | None
+    relative_low: float | None
+    relative_high: float | None
+
+
+class EffectChange(Struct, frozen=True):
+    """Two spans whose effects clearly differ."""
+
+    first: TimePoint
+    latest: TimePoint
+    text: str
+
+
+class EffectOverTime(Struct, frozen=True, kw_only=True):
+    """The effect on a deciding metric by calendar time, by time since entry, and cumulatively."""
+
+    name: str
+    variation: str
+    is_total: bool
+    """Whether units without events count as 0. Only relative effects can then be compared between spans."""
+    points: Sequence[TimePoint]
+    change: EffectChange | None
 
 
 class CheckRow(Struct, frozen=True):
@@ -581,6 +629,7 @@ class FullReadout(BaseReadout, frozen=True, kw_only=True):
     """By metric: what its value is per, such as `sum per user`."""
     unweighted: Sequence[MetricRow] = ()
     """If the split has changed: the first metric over all units alike, as a spreadsheet would compute it."""
+    over_time: Sequence[EffectOverTime] = ()
 
 
 def looks_better(row: EffectRow) -> bool:

@@ -48,6 +48,9 @@ UNUSABLE_LEVEL: Final = ConfidenceLevel(0.02)
 FAR_WORSE_LEVEL: Final = ConfidenceLevel(0.01)
 """The level at which a provisional value is far worse. It is lenient, since the whole interval must be far off."""
 
+SPAN_LEVEL: Final = ConfidenceLevel(0.05)
+"""The level of the effect on a single day or week. These intervals decide nothing."""
+
 ATTRITION_LEVEL: Final = ConfidenceLevel(0.1)
 """The level of the test whether one variation's units leave sooner.
 
@@ -135,8 +138,15 @@ class ErrorBudget:
         """Return the level for failed calls, for return visits, and for the thresholds of rollback rules."""
         return self._divide(0.01, comparisons)
 
+    def change(self, metrics: int) -> ConfidenceLevel:
+        """Return the level for telling whether an effect has changed, by calendar time or since entry.
+
+        The latest days are other days at each look, so the rate is only measured: `benchmarks.error_rates.over_time`.
+        """
+        return self._divide(0.05, 2 * metrics)
+
     def recent(self, metrics: int) -> ConfidenceLevel:
-        """Return the level for recent traffic, which gives under 1% false alarms in 14 daily looks.
+        """Return the level for recent traffic and later visits, which gives under 1% false alarms in 14 daily looks.
 
         That is 3.5 standard errors for one metric, and 3.9 for five metrics.
         """

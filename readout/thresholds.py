@@ -135,5 +135,11 @@ ABANDONED_DAYS: Final = 7
 A test that has ended waits as long for a source that has stopped.
 """
 
+LATER_VISIT_DAYS: Final = (1, 7, 14)
+"""Visits are compared after this many days since a unit's entry. A long novelty effect hides harm in the first span."""
+
+MIN_UNITS_PER_DAY: Final = 400
+"""With fewer units per variation and day, charts show weeks. A day's success rate is then uncertain by 7 points."""
+
 MAX_FORECAST_DAYS: Final = 365
 """Forecasts beyond this many days give no date, because they only show that the test takes too long."""

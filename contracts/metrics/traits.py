@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from contracts.flags import Metric
+from contracts.flags import Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.metrics.intervals import ControlAndCandidate
@@ -41,6 +41,22 @@ def is_expense(metric: Metric) -> bool:
     """Return whether a metric is an amount in outcomes that should be low, such as a cost or a time."""
     is_amount = metric.kind != "proportion" and metric.field is not None
     return is_amount and metric.reads == "outcome" and metric.goal == "decrease"
+
+
+def describes_visits(metric: Metric | RatioMetric) -> bool:
+    """Return whether a metric says how good a visit is, like a success rate or a latency, rather than adding up.
+
+    Such a metric means the same on a unit's tenth day as on its first. So does a ratio of two sums of one event.
+    """
+    if isinstance(metric, RatioMetric):
+        sources = {(part.reads, part.event, part.table) for part in metric.parts}
+        return len(sources) == 1 and all(part.aggregate in {"sum", "count"} for part in metric.parts)
+    return metric.missing is None and metric.aggregate not in {"sum", "count", "happened"}
+
+
+def counts_every_unit(metric: Metric | RatioMetric) -> bool:
+    """Return whether a metric is an average over all units, in which those without events count as 0."""
+    return isinstance(metric, Metric) and metric.missing == 0
 
 
 def declares_missing(metric: Metric) -> bool:

@@ -14,9 +14,9 @@ from contracts.durations import Duration, Instant
 from contracts.times import to_microseconds
 from export.comparisons.experiments import Experiment, SeenWatermark
 from export.destination.table import write_file
-from export.specs import SEGMENTS, UNIT_METRICS, UNITS, TableSpec
+from export.specs import OVER_TIME, SEGMENTS, UNIT_METRICS, UNITS, TableSpec
 from operations.readout_jobs.compute import choose_engine
-from operations.results.tables import metrics_table, segments_table
+from operations.results.tables import metrics_table, over_time_table, segments_table
 from readout.decide.assessment import state_of
 from readout.decide.explain.explanation import headline, summary
 from readout.decide.readout import readout
@@ -96,6 +96,7 @@ class ComparisonTask:
             UNITS.name: self._write(UNITS, digest, _with_texts(unit_tables, state=observed.phase)),
             UNIT_METRICS.name: self._write(UNIT_METRICS, digest, _read_values(population, observed, result)),
             SEGMENTS.name: self._write(SEGMENTS, digest, [segments_table(result)]),
+            OVER_TIME.name: self._write(OVER_TIME, digest, [over_time_table(result)]),
         }
 
         state = state_of(history.contract, observed)

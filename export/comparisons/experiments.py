@@ -14,7 +14,7 @@ from contracts.durations import Duration, Instant
 from contracts.flags import Contract
 from export.digests import digest_of
 from export.lake_state import LakeState
-from export.specs import RESULTS, SEGMENTS, UNIT_METRICS, UNITS
+from export.specs import OVER_TIME, RESULTS, SEGMENTS, UNIT_METRICS, UNITS
 from operations.readout_jobs.fingerprint import fingerprint_of, records_fingerprint
 from operations.readout_jobs.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs, choose_refresh
 from operations.readout_jobs.inputs import COST_PER_ROW
@@ -24,7 +24,7 @@ from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
 
 _MAX_NAME_LENGTH: Final = 60
-_TABLES: Final = [spec.definition for spec in (UNITS, UNIT_METRICS, SEGMENTS, RESULTS)]
+_TABLES: Final = [spec.definition for spec in (UNITS, UNIT_METRICS, SEGMENTS, OVER_TIME, RESULTS)]
 
 
 class SeenWatermark(NamedTuple):

@@ -1,4 +1,4 @@
-"""The tables `units`, `unit_metrics` and `segments`, which have a file per experiment, and `results`."""
+"""The tables `units`, `unit_metrics`, `segments` and `results_over_time`, with a file per experiment, and `results`."""
 
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -17,7 +17,7 @@ from export.comparisons.experiments import Experiment, ExperimentReader, Exporte
 from export.comparisons.results_file import ResultsFile
 from export.destination.folder import TableDestination, scratch_directory
 from export.lake_state import LakeState
-from export.specs import RESULTS, SEGMENTS, UNIT_METRICS, UNITS, TableSpec
+from export.specs import OVER_TIME, RESULTS, SEGMENTS, UNIT_METRICS, UNITS, TableSpec
 from operations.readout_jobs.freshness import MAX_QUICK_COST
 from operations.readout_jobs.inputs import ReadoutInputsReader
 from runtime.settings import Settings
@@ -151,8 +151,8 @@ class ComparisonsExport:
 
     @property
     def _unit_tables(self) -> list[TableSpec]:
-        """The tables with a file per experiment. All may name a unit, if only as the value of an attribute."""
-        return [spec for spec in (UNITS, UNIT_METRICS, SEGMENTS) if spec.name in self._destination.tables]
+        """The tables with a file per experiment. Most may name a unit, if only as the value of an attribute."""
+        return [spec for spec in (UNITS, UNIT_METRICS, SEGMENTS, OVER_TIME) if spec.name in self._destination.tables]
 
     def _read_erasures(self, results: ResultsFile) -> dict[str, str | None]:
         """Return `erasures` by the key of the files."""

@@ -1,4 +1,4 @@
-"""The tables of a readout's metrics and segments."""
+"""The tables of a readout's metrics, segments and effects over time."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -7,7 +7,7 @@ import msgspec
 import pyarrow as pa
 
 from contracts.wire.columns import TIMESTAMP
-from readout.result import BaseReadout, EffectRow, FullReadout, MetricRow, SegmentRow
+from readout.result import BaseReadout, EffectRow, FullReadout, MetricRow, SegmentRow, TimePoint
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import Storage
@@ -20,6 +20,8 @@ _TYPES: Final = {
     msgspec.inspect.LiteralType: pa.string(),
     msgspec.inspect.StrType: pa.string(),
 }
+
+_READOUT_COLUMNS: Final = {"flag_key": pa.string(), "experiment_key": pa.string(), "as_of": TIMESTAMP}
 
 
 def flag_keys(storage: Storage) -> list[str]:
@@ -40,10 +42,29 @@ def segments_table(readout: BaseReadout) -> pa.Table:
     return _effects_table(readout, SegmentRow, rows)
 
 
+def over_time_table(readout: BaseReadout) -> pa.Table:
+    """Return a row for each deciding metric, candidate and span of time."""
+    effects = readout.over_time if isinstance(readout, FullReadout) else ()
+    shared = {"flag_key": readout.flag_key, "experiment_key": readout.experiment_key, "as_of": readout.as_of}
+    rows = [
+        shared | {"name": effect.name, "variation": effect.variation} | msgspec.structs.asdict(point)
+        for effect in effects
+        for point in effect.points
+    ]
+    return pa.Table.from_pylist(rows, pa.schema(over_time_columns()))
+
+
+def over_time_columns() -> dict[str, pa.DataType]:
+    return _READOUT_COLUMNS | {"name": pa.string(), "variation": pa.string()} | _columns_of(TimePoint)
+
+
 def effect_columns(row_type: type[EffectRow]) -> dict[str, pa.DataType]:
     """Return the columns of the table of `MetricRow` or `SegmentRow`."""
-    columns = {"flag_key": pa.string(), "experiment_key": pa.string(), "as_of": TIMESTAMP, "next_step": pa.string()}
-    return columns | {field.encode_name: _arrow_type(field.type) for field in msgspec.structs.fields(row_type)}
+    return _READOUT_COLUMNS | {"next_step": pa.string()} | _columns_of(row_type)
+
+
+def _columns_of(row_type: type[msgspec.Struct]) -> dict[str, pa.DataType]:
+    return {field.encode_name: _arrow_type(field.type) for field in msgspec.structs.fields(row_type)}
 
 
 def _effects_table(readout: BaseReadout, row_type: type[EffectRow], rows: Sequence[EffectRow]) -> pa.Table:

@@ -150,15 +150,15 @@ def _without_unreported_metrics(assessment: CandidateAssessment, proofs: Sequenc
 def _is_confined_to_segments(broken: Sequence[ReleaseObjection], worse: Sequence[Metric | RatioMetric]) -> bool:
     """Return whether all harm can be attributed to segments.
 
-    That requires a harmed segment for every metric that is worse overall or in recent traffic, and no other fault.
+    That requires a harmed segment for every metric that is worse overall or at some times, and no other fault.
     """
-    if any(objection.rule not in {"segment", "recent"} for objection in broken):
+    if any(objection.rule not in {"segment", "recent", "later_visits"} for objection in broken):
         return False
 
     harmed_in_segment = {name for objection in broken if objection.rule == "segment" for name in objection.metrics}
-    harmed_recently = {name for objection in broken if objection.rule == "recent" for name in objection.metrics}
+    harmed_at_times = {name for objection in broken if objection.rule != "segment" for name in objection.metrics}
     harmed_overall = {metric.name for metric in worse}
-    return bool(harmed_in_segment) and harmed_in_segment >= harmed_recently | harmed_overall
+    return bool(harmed_in_segment) and harmed_in_segment >= harmed_at_times | harmed_overall
 
 
 @dataclass(frozen=True)

@@ -22,6 +22,10 @@ class CauseWording(NamedTuple):
 
 
 _OTHER_ROUTE_FIX: Final = "See what ran with evidence doctor. {model_name_fix}"
+_LATER_VISITS_FIX: Final = (
+    "To accept that, give the metric a wider margin. If only unsolved cases return, set experiment.fewerVisits: "
+    "intended."
+)
 
 
 @unique
@@ -289,6 +293,12 @@ class Cause(Enum):
     RECENT = CauseWording("recent", "Worse on {metrics} in the traffic of the {value} ({row:change}).")
     DOUBTFUL_RECENT = CauseWording(
         "recent", "Worse on {metrics} in the traffic of the {value} ({row:change}), probably by more than the margin."
+    )
+    LATER_VISITS = CauseWording("later_visits", "Worse on {metrics} {value} ({row:change}).", _LATER_VISITS_FIX)
+    DOUBTFUL_LATER_VISITS = CauseWording(
+        "later_visits",
+        "Worse on {metrics} {value} ({row:change}), probably by more than the margin.",
+        _LATER_VISITS_FIX,
     )
     LOST_RETURNS = CauseWording(
         "returns",

@@ -26,6 +26,7 @@ from readout.decide.outline import (
     build_outline,
     tested_routes,
 )
+from readout.decide.over_time import effects_over_time
 from readout.decide.proofs.data_quality import (
     describe_gaps,
     describe_omissions,
@@ -225,6 +226,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         runs_until=max(end_dates, default=None),
         metrics=[assessment.row(metric) for metric in metrics for assessment in assessments],
         trend=[*chain(*trends_by_metric)],
+        over_time=[*chain(*zip(*map(effects_over_time, assessments), strict=True))],
         segments=[row for row in segments if row.name == metrics[0].name],
         segments_by_metric=segments,
         checks=checks,

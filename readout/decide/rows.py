@@ -3,6 +3,7 @@
 from typing import Any
 
 from contracts.flags import Metric, RatioMetric
+from readout.decide.comparison import MetricComparison
 from readout.decide.verdicts import MetricVerdict
 from readout.format import finite_or_none, round_significant, to_second
 from readout.observed import CapEffect, MetricSample, MetricStats, SegmentSamples
@@ -86,11 +87,24 @@ def _cap_fields(cap: CapEffect) -> dict[str, Any]:
     return fields
 
 
-def _effect_fields(metric: Metric | RatioMetric, variation: str, verdict: MetricVerdict) -> dict[str, Any]:
-    """Return the fields of `EffectRow`, which all rows of a metric share."""
-    effect = verdict.comparison.effect
+def effect_figures(comparison: MetricComparison) -> dict[str, Any]:
+    """Return control's value, and the absolute and the relative effect with their limits."""
+    effect = comparison.effect
     estimate, low, high = _round_interval(effect.absolute if effect else None)
     relative, relative_low, relative_high = _round_interval(effect.relative if effect else None)
+    return {
+        "control_value": _value(comparison.pair.control),
+        "effect": estimate,
+        "low": low,
+        "high": high,
+        "relative": relative,
+        "relative_low": relative_low,
+        "relative_high": relative_high,
+    }
+
+
+def _effect_fields(metric: Metric | RatioMetric, variation: str, verdict: MetricVerdict) -> dict[str, Any]:
+    """Return the fields of `EffectRow`, which all rows of a metric share."""
     return {
         "name": metric.name,
         "role": metric.role,
@@ -100,14 +114,8 @@ def _effect_fields(metric: Metric | RatioMetric, variation: str, verdict: Metric
         "measured_in": metric.measured_in,
         "is_share": isinstance(metric, Metric) and metric.has_share_values,
         "variation": variation,
-        "control_value": _value(verdict.comparison.pair.control),
-        "effect": estimate,
-        "low": low,
-        "high": high,
-        "relative": relative,
-        "relative_low": relative_low,
-        "relative_high": relative_high,
         "verdict": verdict.name,
+        **effect_figures(verdict.comparison),
     }
 
 

@@ -23,6 +23,7 @@ from readout.observe.metrics.early_events import sample_early_events
 from readout.observe.metrics.field_use import read_field_use
 from readout.observe.metrics.findings import sample_findings, sample_low_values
 from readout.observe.metrics.influential_units import InfluenceFinder
+from readout.observe.metrics.over_time import TimeSampler
 from readout.observe.metrics.samples import MetricSampler
 from readout.observe.metrics.segments import Segment, find_segments
 from readout.observe.metrics.usage import sample_return_days, usage_of
@@ -48,7 +49,7 @@ from readout.observed import (
 )
 from readout.result import PeriodRow
 from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort
-from unit_metrics.cohorts.measurement import CohortMeasurement, is_conversion_rate, measure
+from unit_metrics.cohorts.measurement import CohortMeasurement, is_slow_conversion, measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, ExperimentPopulation
 from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import GroupValues, ReadValues
@@ -204,8 +205,10 @@ class CandidateReader:
         is_first_metric = metric is metrics_by_role(cohort.history.contract)[0]
         if is_deciding or is_first_metric:
             stats = replace(stats, segments=self._sample_segments(sampler, PHASE_SCOPE, metric.unit))
-        if is_deciding and not _is_slow_conversion(metric):
+        if is_deciding and not is_slow_conversion(metric):
             stats = self._with_recent_traffic(stats, metric)
+        if is_deciding and self.population.phase == "ab":
+            stats = replace(stats, over_time=TimeSampler(cohort, metric, [*map(self._measure, metric.parts)]).sample())
         return stats
 
     def _with_days(self, stats: MetricStats, metric: Metric | RatioMetric, measured: CohortMeasurement) -> MetricStats:
@@ -334,11 +337,6 @@ def _uncompared_spans(cohort: Cohort) -> list[TimeSpan]:
     starts = [0, *(period.until for period in compared)]
     ends = [*(period.since for period in compared), ALL_TIME.until]
     return [*map(TimeSpan, starts, ends, strict=True)]
-
-
-def _is_slow_conversion(metric: Metric | RatioMetric) -> bool:
-    """Return whether a metric counts successes that may take over a day, so that recent units cannot be compared."""
-    return any(is_conversion_rate(part) and part.window_us > DAY for part in metric.parts)
 
 
 def _read_trend(sampler: MetricSampler, overall: SamplePair) -> list[CumulativeSamples]:

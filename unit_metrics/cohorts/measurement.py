@@ -137,6 +137,11 @@ def is_conversion_rate(metric: Metric) -> bool:
     return metric.kind == "proportion" and metric.goal == "increase" and aggregate_traits(metric.aggregate).grows
 
 
+def is_slow_conversion(metric: Metric | RatioMetric) -> bool:
+    """Return whether a metric counts successes that may take over a day, so that recent units cannot be compared."""
+    return any(is_conversion_rate(part) and part.window_us > DAY for part in metric.parts)
+
+
 def time_until_due(metric: Metric, *, so_far: bool) -> Duration:
     """Return how long after its entry a unit's value can be compared. See `measure` for `so_far`."""
     if not so_far:

@@ -163,7 +163,7 @@ class EntryComputer:
             is_copy = roles.steps.is_copy[roles.steps.is_doubted]
             doubted_bills = {BillRule.COPIES: units[~is_copy], BillRule.FURTHER_CALLS: units[is_copy]}
             readings = combine_steps(readings, roles.steps, sources[0])
-        deciding = {part.name for metric in contract.all_metrics if metric.role != "other" for part in metric.parts}
+        deciding = [metric for metric in contract.all_metrics if metric.role != "other"]
         columns |= measure(
             entering,
             readings,

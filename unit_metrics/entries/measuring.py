@@ -1,6 +1,6 @@
 """Computes the metrics of entries from the readings in their metric windows."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from enum import IntFlag
 from typing import Any, Final
@@ -11,10 +11,11 @@ import pyarrow as pa
 
 from contracts.durations import Duration, Instant
 from contracts.flag_files.fields import MAX_WINDOW
-from contracts.flags import ALLOWED_EARLINESS, MAX_CLOCK_ERROR, Metric
+from contracts.flags import ALLOWED_EARLINESS, MAX_CLOCK_ERROR, Metric, RatioMetric
 from contracts.metrics.traits import doubts_free_calls, may_ignore_zeros, reads_yes_or_no
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, filter_array, is_run_start
+from unit_metrics.entries.daily_values import daily_window, list_cells
 from unit_metrics.entries.findings import FINDING_COLUMNS, combine_findings
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.kernel.arrays import NEVER, Floats, list_ranges, min_by_group
@@ -65,12 +66,12 @@ def measure(  # noqa: PLR0913 - options of the query
     *,
     grows_until: Instant,
     with_calls: bool,
-    deciding: Collection[str],
+    deciding: Sequence[Metric | RatioMetric],
 ) -> dict[str, Any]:
     """Return the entries' columns that are computed from readings. The readings must have no duplicates.
 
     The first source has the lake's events. `with_calls` adds the individual values of all per-call metrics, even if no
-    quantile needs them. The metrics in `deciding` also get a value from the readings just before the entry.
+    quantile needs them. The `deciding` metrics also get a value from the readings just before the entry, and cells.
     """
     windows = EntryWindows(readings, entering.unit, entering.time, grows_until)
     matched = _without_mismatched(windows, _first_exposure_to_named(entering.calls, readings), longest_window)
@@ -92,8 +93,14 @@ def measure(  # noqa: PLR0913 - options of the query
     for column in (column for source in sources for column in source.columns):
         for part, values in _summarise(column, matched, with_calls=with_calls):
             measured[column.name + part] = values
-        if column.metric.name in deciding:
+
+        metric = column.metric
+        daily_windows = {daily_window(whole, metric) for whole in deciding if metric.name in _part_names(whole)}
+        if daily_windows:
             measured[column.name + "_early"] = _summarise_early(column, readings, early)
+        for window in sorted(daily_windows):
+            cells = list_cells(metric, window, matched, _counted(column, matched.events), entering.scopes & 1 > 0)
+            measured |= {column.name + part: lists for part, lists in cells}
     return measured
 
 
@@ -166,7 +173,7 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
     read_counts = in_window.count(readings.has_value(column.name))
 
     has_steps = column.name + _BY_REQUEST in readings.table.column_names
-    counted = readings[column.name + _BY_REQUEST if has_steps else column.name]
+    counted = _counted(column, readings)
     is_known = ~np.isnan(counted)
     known = in_window.among(is_known)
     values = filter_array(counted, is_known)
@@ -199,6 +206,16 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
         yield "_lacking", np.divide(sum(lacking), np.maximum(read_counts, 1), dtype=np.float32)
     if column.may_report_calls:
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
+
+
+def _counted(column: MetricColumn, readings: UnitEvents) -> Floats:
+    """Return the readings that a metric counts: one per request, if it combines the steps of requests."""
+    by_request = column.name + _BY_REQUEST
+    return readings[by_request if by_request in readings.table.column_names else column.name]
+
+
+def _part_names(metric: Metric | RatioMetric) -> list[str]:
+    return [part.name for part in metric.parts]
 
 
 def _describe_values(metric: Metric, values: Floats, ranges: EventRanges) -> Iterator[tuple[str, Any]]:

@@ -139,8 +139,10 @@ def brief(readout: BaseReadout) -> str:
 
 
 def closing_remarks(readout: FullReadout) -> list[str]:
-    """Return the sentences that follow the reasons: a winner's price, the decision date, an import's single look."""
-    return [*describe_accepted_prices(readout), *_warn_of_decision_date(readout), *_offer_single_look(readout)]
+    """Return the sentences that follow the reasons: a changed effect, a winner's price, the date, a single look."""
+    changes = [effect.change.text for effect in readout.over_time if effect.change]
+    prices = describe_accepted_prices(readout)
+    return [*changes[:1], *prices, *_warn_of_decision_date(readout), *_offer_single_look(readout)]
 
 
 def unapproved_traffic(readout: BaseReadout) -> ReleaseProblem | None:

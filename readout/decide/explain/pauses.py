@@ -56,7 +56,7 @@ def kind_of(readout: BaseReadout, candidate: str) -> PauseKind | None:
     others = {
         reason.rule
         for reason in reasons
-        if not (reason.rule in {"worse", "segment", "recent"} and reason.metric in explained)
+        if not (reason.rule in {"worse", "segment", "recent", "later_visits"} and reason.metric in explained)
     }
     if not others.issubset(_DOUBTS):
         return "harm"

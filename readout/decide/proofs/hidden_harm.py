@@ -1,6 +1,6 @@
-"""Finds harm that the overall result hides: in a segment, in recent traffic, or in a segment of recent traffic."""
+"""Finds harm that the overall result hides: in segments, in recent traffic and its segments, or in later visits."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple
@@ -9,11 +9,12 @@ from contracts.flags import Metric, RatioMetric
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare, falls_behind, looks_worse
 from readout.decide.objections import Cause, ReleaseObjection
+from readout.decide.over_time import in_best_case, later_visits, name_later_visits, usable_spans
 from readout.decide.proofs.answers import unusable_metric
 from readout.decide.proofs.model_calls import UNANSWERED
 from readout.decide.rows import effect_row
 from readout.decide.verdicts import MetricVerdict, judge
-from readout.observed import RECENT_SEGMENTS, MetricStats, SegmentSamples
+from readout.observed import RECENT_SEGMENTS, MetricStats, SamplePair, SegmentSamples
 from readout.result import GOOD_VERDICTS, HarmRow, HiddenHarmKind
 from readout.statistics import ConfidenceLevel
 
@@ -27,19 +28,28 @@ class _JudgedSegment(NamedTuple):
     """The recent traffic that was judged, such as `last 3 days`; None for the whole test."""
 
 
+class HarmedSpan(NamedTuple):
+    """A time in which a metric is worse, or probably worse."""
+
+    name: str
+    verdict: MetricVerdict
+    is_certain: bool
+
+
 _HARM_KINDS: Final[dict[Cause, HiddenHarmKind]] = {
     Cause.SEGMENT: "segment",
     Cause.RECENT: "recent",
+    Cause.LATER_VISITS: "later_visits",
     Cause.THRESHOLD: "threshold",
     Cause.FAR_WORSE: "far_worse",
 }
 
 
 def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    """Yield the objections about segments, and then the objections about recent traffic.
+    """Yield the objections about segments, and then those about recent traffic and later visits.
 
-    Recent traffic is checked for the deciding metrics, for failed calls and for unusable answers, unless they are
-    already worse over the whole test.
+    Both are checked for the deciding metrics, and recent traffic also for failed calls and for unusable answers, unless
+    these are already worse over the whole test.
     """
     if assessment.observed.phase == "internal":  # employees are not a random sample
         return
@@ -53,6 +63,10 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
         yield from _SegmentCheck(assessment, metric, is_worse, is_worse_lately).objections()
         if recent:
             recent_objections.append(recent)
+
+        is_stopped = is_worse or (recent is not None and recent.stops_rollout)
+        if not is_stopped and (later := _later_visits_objection(assessment, metric)):
+            recent_objections.append(later)
     yield from recent_objections
 
     calls = assessment.stats.calls
@@ -60,6 +74,17 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
         is_worse = judge(rate, MetricStats(stats.overall), _recent_criteria(assessment)).name == "worse"
         if not is_worse and (recent := _recent_objection(assessment, rate, stats)):
             yield recent
+
+
+def find_harmed_span(
+    metric: Metric | RatioMetric, overall: SamplePair, spans: Mapping[str, SamplePair], criteria: ComparisonCriteria
+) -> HarmedSpan | None:
+    """Return the first span that shows harm, or else the first that shows likely harm."""
+    verdicts = {name: judge(metric, MetricStats(pair), criteria) for name, pair in spans.items()}
+    comparison = compare(overall, metric, criteria)
+    worse = [name for name, verdict in verdicts.items() if verdict.name == "worse"]
+    doubtful = [name for name, verdict in verdicts.items() if _is_doubtful(verdict, metric, comparison)]
+    return next((HarmedSpan(name, verdicts[name], is_certain=bool(worse)) for name in worse or doubtful), None)
 
 
 def harm_row(objection: ReleaseObjection) -> HarmRow | None:
@@ -192,23 +217,38 @@ def _recent_objection(
     if stats.coverage.problem or assessment.subgroup_context.is_guessed:
         return None
 
-    criteria = _recent_criteria(assessment)
-    overall = compare(stats.overall, metric, criteria)
-    verdicts = {span: judge(metric, MetricStats(pair), criteria) for span, pair in stats.recent.items()}
-    worse_spans = [span for span, verdict in verdicts.items() if verdict.name == "worse"]
-    doubtful_spans = [span for span, verdict in verdicts.items() if _is_doubtful(verdict, metric, overall)]
-    if not worse_spans and not doubtful_spans:
+    harmed = find_harmed_span(metric, stats.overall, stats.recent, _recent_criteria(assessment))  # shortest first
+    if harmed is None:
+        return None
+    row = effect_row(metric, assessment.names.candidate, harmed.verdict)
+    cause = Cause.RECENT if harmed.is_certain else Cause.DOUBTFUL_RECENT
+    return assessment.objection(cause, [metric.name], value=harmed.name, row=row, stops_rollout=harmed.is_certain)
+
+
+def _later_visits_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:
+    """Return an objection if visits after a unit's first days show harm, even in the best case for who has returned."""
+    experiment = assessment.contract.experiment
+    if experiment and experiment.fewer_visits == "intended":  # only the hard cases return
         return None
 
-    shortest = worse_spans[0] if worse_spans else doubtful_spans[0]  # `stats.recent` has the shortest span first
-    row = effect_row(metric, assessment.names.candidate, verdicts[shortest])
-    cause = Cause.RECENT if worse_spans else Cause.DOUBTFUL_RECENT
-    return assessment.objection(cause, [metric.name], value=shortest, row=row, stops_rollout=bool(worse_spans))
+    unit = metric.unit or assessment.contract.assignment_unit
+    spans = {name_later_visits(span, unit): span for span in later_visits(usable_spans(assessment, metric))}
+    best_cases = {name: pair for name, span in spans.items() if (pair := in_best_case(span, metric))}
+    criteria = _recent_criteria(assessment)
+    harmed = find_harmed_span(metric, assessment.stats.metrics[metric.name].overall, best_cases, criteria)
+    if harmed is None:
+        return None
+
+    observed = judge(metric, MetricStats(spans[harmed.name].pair), criteria)
+    row = effect_row(metric, assessment.names.candidate, observed)
+    cause = Cause.LATER_VISITS if harmed.is_certain else Cause.DOUBTFUL_LATER_VISITS
+    return assessment.objection(cause, [metric.name], value=harmed.name, row=row, stops_rollout=harmed.is_certain)
 
 
 def _recent_criteria(assessment: CandidateAssessment) -> ComparisonCriteria:
-    """Return the criteria for recent traffic. The deciding metrics and the failure rate share their error rate."""
-    comparisons = len(assessment.deciding_metrics) + 1
+    """Return the criteria for recent traffic and later visits. All their metrics, and failures, share an error rate."""
+    with_later_visits = [stats for stats in assessment.stats.metrics.values() if later_visits(stats.over_time)]
+    comparisons = len(assessment.deciding_metrics) + len(with_later_visits) + 1
     return ComparisonCriteria(assessment.budget.recent(comparisons))
 
 

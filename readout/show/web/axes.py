@@ -86,8 +86,7 @@ class TimePlot:
     lines: Sequence[PlotLine] = ()
     boxes: Sequence[BarSection] = ()
     band: PlotLine | None = None
-    """The outline of a confidence interval."""
-    zero: float | None = None
+    """The outline of the usual range."""
     incomplete_from: float | None = None
     """The position from which counts may still grow. The chart is shaded from there on."""
 
@@ -95,12 +94,12 @@ class TimePlot:
 class ValueAxis:
     """A vertical axis with ticks at round values."""
 
-    def __init__(self, low: float, high: float) -> None:
-        """Cover `low` to `high` in about three steps of 1, 2 or 5 times a power of ten: 3 to 47 gives 0, 20, 40, 60."""
+    def __init__(self, low: float, high: float, steps: int = 3) -> None:
+        """Cover `low` to `high` in steps of 1, 2 or 5 times a power of ten: 3 to 47 gives 0, 20, 40, 60."""
         spread = high - low
         if not spread:  # a constant value also needs an axis
             spread = abs(high) / 10 if high else 1.0
-        min_step = spread / 3
+        min_step = spread / steps
         magnitude = 10.0 ** math.floor(math.log10(min_step))
         self._step = next(factor * magnitude for factor in (1, 2, 5, 10) if factor * magnitude >= min_step)
 
@@ -109,9 +108,8 @@ class ValueAxis:
         self._top = max(math.ceil(high / self._step - _ROUNDING_ERROR), self._bottom + 1)
 
     def place(self, value: float) -> float:
-        """Return a value's distance from the top, in percent. A value beyond the axis is placed at its end."""
-        from_top = (self._top - value / self._step) / (self._top - self._bottom)
-        return min(max(from_top, 0), 1) * 100
+        """Return a value's distance from the top, in percent. The axis must cover the value."""
+        return 100 * (self._top - value / self._step) / (self._top - self._bottom)
 
     def ticks(self, format_value: Callable[[float], str]) -> list[AxisTick]:
         """Return a label for each step of the axis."""

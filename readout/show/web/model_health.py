@@ -40,7 +40,8 @@ def _rows(health: ModelHealth, activity: RecentActivity, now: datetime) -> Itera
 
         # Both charts share an axis, so that their heights can be compared.
         values = [value for value in (*last_hour.values(), *last_week.values()) if value is not None]
-        axis = ValueAxis(0, max([MIN_SHARE_AXIS * (kind == "unusable"), *values]))
+        shown = [0, MIN_SHARE_AXIS * (kind == "unusable"), *values, *((usual.low, usual.high) if usual else ())]
+        axis = ValueAxis(min(shown), max(shown))
         spans = [("The last hour", last_hour, activity.chart_step), ("The last week", last_week, _HOUR.total_seconds())]
 
         charts = []

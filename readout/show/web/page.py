@@ -17,9 +17,10 @@ from readout.show import evidence_words, lineup, live_words, metric_words, relea
 from readout.show.headline import headline, ongoing_harm, step_headline
 from readout.show.health_words import health_verdict, is_between_tests, is_stopped
 from readout.show.interval_bars import MarginScale
-from readout.show.web.axes import TimePlot, colors_of
+from readout.show.web.axes import colors_of
 from readout.show.web.links import with_links
 from readout.show.web.model_health import health_section
+from readout.show.web.over_time import effect_charts
 from readout.show.web.plots import ReleasePlots
 from readout.show.web.right_now import leading_charts, right_now_section
 from readout.show.web.site import site_environment
@@ -40,7 +41,8 @@ def page(
     `home` is the address of the list of all flags, and `trace_url` the pattern for the address of a trace.
     `kept_readouts` has the figures of each release of the flag's plan.
     """
-    plots = ReleasePlots(readout) if readout.timeline.days else None
+    effects = [*effect_charts(readout)] if isinstance(readout, FullReadout) else []
+    plots = ReleasePlots(readout, [effect.row.name for effect in effects]) if readout.timeline.days else None
     shows_test = compares or not is_between_tests(readout)
     variables: dict[str, object] = {
         **_header_variables(readout, shows_test=shows_test),
@@ -65,11 +67,12 @@ def page(
         "lineup": lineup.entries(readout),
         "colors": colors_of([*readout.units, *(row.name for row in readout.variations)]),
         "plots": plots,
+        "effects": effects,
         "gate_words": gate_words,
         "gates": [(result, MarginScale(result.scores, result.scores)) for result in readout.gates],
     }
     if isinstance(readout, FullReadout):
-        variables |= _comparison_variables(readout, plots)
+        variables |= _comparison_variables(readout)
     return from_template("page.html" if shows_test else "between_tests.html", **variables)
 
 
@@ -145,7 +148,7 @@ def _earlier_releases(readout: BaseReadout, kept: Sequence[FullReadout | None]) 
     return evidence_words.overview([releases[number] for number in positions], readouts)
 
 
-def _comparison_variables(readout: FullReadout, plots: ReleasePlots | None) -> dict[str, object]:
+def _comparison_variables(readout: FullReadout) -> dict[str, object]:
     """Return the template's variables for the sections that compare the variations."""
     settings = (name for route in readout.routes.variations.values() for name in route.settings)
     part_titles = _TITLES | {f"settings.{name}": name for name in settings}
@@ -156,7 +159,6 @@ def _comparison_variables(readout: FullReadout, plots: ReleasePlots | None) -> d
         "scale": MarginScale(readout.metrics, readout.metrics),
         "segments": [[*rows] for _, rows in groupby(readout.segments_by_metric, key=lambda row: row.name)],
         "segment_scale": MarginScale(readout.metrics, readout.segments_by_metric),
-        "effects": [*_effect_plots(readout, plots)] if plots and readout.compared_state != "internal" else [],
         "unequal": [words.CHECKS[check.name].lower() for check in unequal_incidents],
         "changed_verdict": next(_verdicts_changed_by_incidents(readout), None),
         "route_parts": part_titles,
@@ -171,11 +173,3 @@ def _verdicts_changed_by_incidents(readout: FullReadout) -> Iterator[tuple[Metri
         row = rows[clean.name, clean.variation]
         if row.verdict != clean.verdict and clean.effect is not None:
             yield row, clean
-
-
-def _effect_plots(readout: FullReadout, plots: ReleasePlots) -> Iterator[TimePlot]:
-    """Yield for each metric and candidate a chart of how the effect has developed."""
-    rows = {(row.name, row.variation): row for row in readout.metrics}
-    for trend in readout.trend:
-        if plot := plots.effect(trend, rows[trend.name, trend.variation]):
-            yield plot

@@ -1,15 +1,15 @@
 """Lays out the charts of a whole release, for `plots.html`."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
 from typing import Final
 
 from contracts.text.formatting import count_of, digits, share
 from readout.format import format_value, is_percentage, metric_label, moment, with_unit
-from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
+from readout.result import BaseReadout, FullReadout, MetricRow
 from readout.show.incidents import incidents_in
-from readout.show.web.axes import BarSection, PlotLine, PlotPoint, StateBand, TimeAxis, TimeMarker, TimePlot, ValueAxis
+from readout.show.web.axes import BarSection, StateBand, TimeAxis, TimeMarker, TimePlot, ValueAxis
 from readout.show.web.causes import INCIDENT_TITLES, TRAFFIC, causes, signalled_subjects
 
 _PIN_WIDTH: Final = 7  # percent, on a phone
@@ -20,8 +20,10 @@ _STATE_NAMES: Final = {"ab": "A/B test"}
 class ReleasePlots:
     """The charts of a release, which share one time axis. The readout's timeline must have a row."""
 
-    def __init__(self, readout: BaseReadout) -> None:
+    def __init__(self, readout: BaseReadout, charted_metrics: Collection[str] = ()) -> None:
+        """`charted_metrics` have charts of their effect. They get none here, unless a signal is about them."""
         self._readout = readout
+        self._skipped = set(charted_metrics).difference(signalled_subjects(readout))
         self._days = readout.timeline.days
         starts = [day.at for day in self._days]
         self.time = TimeAxis(starts, readout.timeline.step, [*readout.units, *self._days[0].calls])
@@ -84,7 +86,7 @@ class ReleasePlots:
     def _metric_plots(self) -> Iterator[tuple[str, TimePlot]]:
         """Yield the name and the daily chart of each metric that has values. Provisional values are dashed."""
         rows = {row.name: row for row in self._readout.metrics} if isinstance(self._readout, FullReadout) else {}
-        for row in rows.values():
+        for row in (row for row in rows.values() if row.name not in self._skipped):
             counted = [day.means.get(row.name, {}) for day in self._days]
             provisional = [day.provisional.get(row.name, {}) for day in self._days]
             if values := [value for day in (*counted, *provisional) for value in day.values()]:
@@ -101,32 +103,6 @@ class ReleasePlots:
             if values := [value for day in days for value in day.values()]:
                 axis = ValueAxis(0, max(values))
                 yield name, TimePlot(title, axis.ticks(_percent), [*self.time.lines(days, axis, share)])
-
-    def effect(self, trend: EffectTrend, row: MetricRow) -> TimePlot | None:
-        """Return a chart of the effect on all units up to each time, with its interval; None without two points."""
-        points = trend.points
-        if len(points) < 2:  # noqa: PLR2004 - a line
-            return None
-
-        later_half = points[len(points) // 2 :]  # the first intervals are too wide to show
-        lowest = min(point.low for point in later_half)
-        highest = max(point.high for point in later_half)
-        axis = ValueAxis(min(0, lowest), max(0, highest))
-        estimates = [PlotPoint(self.time.x(point.at), axis.place(point.effect)) for point in points]
-        lower_edge = [PlotPoint(self.time.x(point.at), axis.place(point.low)) for point in points]
-        upper_edge = [PlotPoint(self.time.x(point.at), axis.place(point.high)) for point in points]
-
-        scale = 100 if is_percentage(row) else 1
-        unit = "points" if is_percentage(row) else row.measured_in
-        title = f"{metric_label(row)}: change with {row.variation}"
-        color = self.time.colors[row.variation]
-        return TimePlot(
-            title=f"{title} in {unit}" if unit else title,
-            ticks=axis.ticks(lambda value: ("+" if value > 0 else "") + digits(value * scale)),
-            lines=[PlotLine(color, estimates)],
-            band=PlotLine(color, [*lower_edge, *reversed(upper_edge)]),
-            zero=axis.place(0),
-        )
 
 
 def _axis_limits(values: Sequence[float], row: MetricRow) -> tuple[float, float]:
