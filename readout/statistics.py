@@ -141,9 +141,10 @@ class ErrorBudget:
     def change(self, metrics: int) -> ConfidenceLevel:
         """Return the level for telling whether an effect has changed, by calendar time or since entry.
 
-        The latest days are other days at each look, so the rate is only measured: `benchmarks.error_rates.over_time`.
+        That is 3.1 standard errors for one metric. The latest days move with each look, so no sequential test applies.
+        `benchmarks.error_rates.over_time` measures the error rate of daily looks, which must be under 5%.
         """
-        return self._divide(0.05, 2 * metrics)
+        return ConfidenceLevel(0.002 / max(metrics * self.candidates, 1))
 
     def recent(self, metrics: int) -> ConfidenceLevel:
         """Return the level for recent traffic and later visits, which gives under 1% false alarms in 14 daily looks.

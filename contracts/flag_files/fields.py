@@ -527,7 +527,9 @@ class Experiment(_Block):
         description="`better` needs a gain. With `as_good`, all deciding metrics must only be within their margins.",
     )
     fewer_visits: Literal["harmful", "intended"] = Field(
-        "harmful", description="Unless it is `intended`, a candidate whose units return less often is paused."
+        "harmful",
+        description="Unless it is `intended`, a candidate is paused if its units return less often, or fare worse when "
+        "they return.",
     )
     fact_window: WindowLength | None = Field(
         None,

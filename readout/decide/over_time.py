@@ -90,7 +90,8 @@ def survivor_bias(span: SpanSamples, metric: Metric | RatioMetric) -> float:
         expected = [count / presence for count, presence in zip(units, span.presence, strict=True)]
         return inf if rates_differ(units, expected) else 0.0
 
-    fuller = span.pair[span.presence.candidate > span.presence.control].summary
+    control, candidate = span.pair
+    fuller = (candidate if span.presence.candidate > span.presence.control else control).summary
     if fuller is None or min(span.presence) <= 0:
         return inf
     extra = max(span.presence) / min(span.presence) - 1  # per unit that both variations have

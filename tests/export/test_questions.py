@@ -144,7 +144,7 @@ def test_the_questions(tmp_path, monkeypatch):  # noqa: PLR0915 - an answer for 
     assert mismatched == [["user_2", "v2", "copied", "2026-06-01 00:30:00+00"]]
     assert rejected == [["answer", "unknown_variation", "variation", "open", "1"]]
 
-    users, spend, revenue, conversion, trend, by_tier, running, finished = of_the_test
+    users, spend, revenue, conversion, lasting, trend, by_tier, running, finished = of_the_test
     assert users == [["v1", "21", "0"], ["v2", "20", "10"]]
     assert spend == [["v1", "45", "0.9"], ["v2", "40", "0.4"]]
     assert revenue == [["v1", "40.0"], ["v2", "40.0"]]
@@ -152,6 +152,7 @@ def test_the_questions(tmp_path, monkeypatch):  # noqa: PLR0915 - an answer for 
     assert (variation, control_value, value) == ("v2", "1.0", "0.5")
     assert float(low) < -0.5 < float(high)
     assert finished == []
+    assert lasting == [], "ten users a day are too few; test_over_time.py has more"
     assert trend == [[f"2026-06-0{day}", *figure] for day in (1, 2) for figure in (("v1", "1.0"), ("v2", "0.5"))]
     assert by_tier == [["free", "v1", "1.0"], ["free", "v2", "1.0"], ["paid", "v1", "1.0"], ["paid", "v2", "0.0"]]
     assert [row[2:5] for row in running] == [["ab", "v2", "solved"]]

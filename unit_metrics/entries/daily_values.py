@@ -1,4 +1,4 @@
-"""Keeps when a unit's readings happened, for the effect over time.
+"""Keeps when a unit's readings and calls happened, for the effect over time.
 
 A unit's readings are divided into *cells*: at each midnight UTC, and at each whole day after its entry. If Ada enters
 on Monday at 15:00, cell 0 is the rest of Monday, cell 1 is Tuesday until 15:00, and cell 2 is the rest of Tuesday. So
@@ -22,7 +22,11 @@ from sinks.formats.arrays import Booleans, Integers, expand_ranges, filter_array
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.kernel.aggregating import aggregate_groups, aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.ranges import EntryWindows
+
+ACTIVE_DAYS: Final = "active_days"
+"""The column with each calendar day on which a unit had a call: twice the days since its entry, plus 1 if mixed."""
 
 _CELLS: Final = "_cells_"
 _SIZES: Final = "_cell_sizes_"
@@ -64,6 +68,22 @@ class UnitCells(NamedTuple):
         return UnitCells(self.unit[is_kept], self.day[is_kept], self.age[is_kept], self.sizes[is_kept], values)
 
 
+class ActiveDays(NamedTuple):
+    """The calendar days on which a group's units had a call."""
+
+    unit: Integers
+    day: Integers
+    is_mixed: Booleans
+    """Whether the unit got another variation than its own on that day."""
+
+    @classmethod
+    def of(cls, group: UnitGroup) -> Self:
+        counts = group[ACTIVE_DAYS].sizes.to_numpy()
+        numbers = _flatten(group[ACTIVE_DAYS])
+        day = np.repeat(group.entered_at // DAY, counts) + (numbers >> 1)
+        return cls(np.repeat(np.arange(len(counts)), counts), day, numbers & 1 > 0)
+
+
 def daily_window(metric: Metric | RatioMetric, part: Metric) -> MetricWindow:
     """Return in which time after a unit's entry the readings of a metric's part count for the effect over time."""
     return MetricWindow(part.window.minimum, MAX_WINDOW) if describes_visits(metric) else part.window
@@ -89,12 +109,8 @@ def list_cells(
     times = np.maximum(filter_array(windows.events["time"], is_known).take(rows), entered_at)
     cells = (times // DAY - entered_at // DAY + (times - entered_at) // DAY).astype(np.uint8)
 
-    first_rows = np.cumsum(counts) - counts
-    is_new_cell = is_run_start(cells)
-    is_new_cell[first_rows[counts > 0]] = True
-    starts = np.flatnonzero(is_new_cell)
+    starts, cell_counts = _find_runs(cells, counts)
     stops = np.append(starts, len(rows))[1:]
-    cell_counts = np.diff(starts.searchsorted(first_rows), append=len(starts))
 
     yield f"{_CELLS}{window.maximum}", _as_lists(cells[starts], cell_counts)
     yield f"{_SIZES}{window.maximum}", _as_lists((stops - starts).astype(np.int32), cell_counts)
@@ -106,12 +122,33 @@ def list_cells(
         yield f"{_VALUES}{window.maximum}", _as_lists(aggregate_ranges(metric, values, starts, stops), cell_counts)
 
 
+def list_active_days(entering: FirstExposures, is_compared: Booleans) -> pa.ListViewArray:
+    """Return the column `ACTIVE_DAYS`. Only compared entries get any days."""
+    calls = entering.calls
+    counts = (calls.find(entering.unit, entering.time + MAX_WINDOW) - entering.positions) * is_compared
+    rows = expand_ranges(entering.positions, counts)
+    days = (calls["time"].take(rows) // DAY - np.repeat(entering.time // DAY, counts)).astype(np.uint8)
+    is_other = calls["variation"].take(rows) != np.repeat(calls["variation"][entering.positions], counts)
+
+    starts, day_counts = _find_runs(days, counts)
+    return _as_lists(2 * days[starts] + np.logical_or.reduceat(is_other, starts), day_counts)
+
+
 def combine_cells(metric: Metric, values: npt.NDArray[np.number], group: Integers, sizes: Floats) -> Floats:
     """Return the metric of each group of cells, which has `sizes` readings. With `aggregate: each`, return the sum."""
     if metric.per_call:
         totals = np.bincount(group, values, len(sizes))
         return totals / sizes if metric.shares_unit_weight else totals
     return aggregate_groups(metric, values.astype(float), group, sizes.astype(np.int64))
+
+
+def _find_runs(numbers: npt.NDArray[np.uint8], counts: npt.NDArray[np.integer]) -> tuple[Integers, Integers]:
+    """Return where each run of equal numbers begins, and how many runs each entry has. Entries have `counts` rows."""
+    first_rows = np.cumsum(counts) - counts
+    is_first = is_run_start(numbers)
+    is_first[first_rows[counts > 0]] = True
+    starts = np.flatnonzero(is_first)
+    return starts, np.diff(starts.searchsorted(first_rows), append=len(starts))
 
 
 def _as_lists(values: npt.NDArray[Any], counts: npt.NDArray[np.integer]) -> pa.ListViewArray:

@@ -15,7 +15,7 @@ from contracts.flags import ALLOWED_EARLINESS, MAX_CLOCK_ERROR, Metric, RatioMet
 from contracts.metrics.traits import doubts_free_calls, may_ignore_zeros, reads_yes_or_no
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, filter_array, is_run_start
-from unit_metrics.entries.daily_values import daily_window, list_cells
+from unit_metrics.entries.daily_values import ACTIVE_DAYS, daily_window, list_active_days, list_cells
 from unit_metrics.entries.findings import FINDING_COLUMNS, combine_findings
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.kernel.arrays import NEVER, Floats, list_ranges, min_by_group
@@ -89,6 +89,8 @@ def measure(  # noqa: PLR0913 - options of the query
         variations = entering.calls["variation"][entering.positions]
         measured[name] = combine_findings(bits, matched.events["named"], during_test, variations)
 
+    is_compared = entering.scopes & 1 > 0
+    measured[ACTIVE_DAYS] = list_active_days(entering, is_compared)
     early = _find_early(entering, windows)
     for column in (column for source in sources for column in source.columns):
         for part, values in _summarise(column, matched, with_calls=with_calls):
@@ -99,7 +101,7 @@ def measure(  # noqa: PLR0913 - options of the query
         if daily_windows:
             measured[column.name + "_early"] = _summarise_early(column, readings, early)
         for window in sorted(daily_windows):
-            cells = list_cells(metric, window, matched, _counted(column, matched.events), entering.scopes & 1 > 0)
+            cells = list_cells(metric, window, matched, _counted(column, matched.events), is_compared)
             measured |= {column.name + part: lists for part, lists in cells}
     return measured
 

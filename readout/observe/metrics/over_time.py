@@ -1,42 +1,34 @@
 """Samples a metric by calendar day, and by day since a unit's entry.
 
 A unit's value in a span of days is the metric of its events in that span. The units have their usual weights, so a ramp
-does not distort the figures. Unfinished days, and times in which units met the other variation, are left out.
+does not distort the figures. `counted_days` says which days are left out.
 """
 
+import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, pairwise
 from statistics import median
-from typing import Final, NamedTuple
+from typing import Final
 
-import numpy as np
-
-from contracts.durations import DAY, Instant
+from contracts.durations import DAY
 from contracts.flag_files.fields import MAX_WINDOW
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.traits import describes_visits
+from readout.observe.metrics.counted_days import CountedDays
 from readout.observe.metrics.samples import sample_from
-from readout.observe.metrics.span_sums import CountedTime, DaySpans, SpanSums, sum_spans
+from readout.observe.metrics.span_sums import DaySpans, SpanSums, sum_spans
 from readout.observed import SamplePair, SpanSamples
 from readout.result import TimeBasis
-from readout.thresholds import LATER_VISIT_DAYS, MAX_MOVED_SHARE, MIN_UNITS_PER_DAY
+from readout.thresholds import LATER_VISIT_DAYS, MIN_UNITS_PER_DAY
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.measurement import CohortMeasurement, is_slow_conversion
 from unit_metrics.cohorts.unit_sets import entry_span
-from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.kernel.spans import TimeSpan, is_during
+from unit_metrics.kernel.spans import TimeSpan
 
 _WEEK: Final = 7
 _MAX_AGE: Final = MAX_WINDOW // DAY
-
-
-class _Returns(NamedTuple):
-    """The units that came back on a later day, and those of them that last had another variation."""
-
-    units: int
-    moved: int
 
 
 @dataclass(frozen=True)
@@ -54,12 +46,13 @@ class TimeSampler:
         if entered is None or not self.cohort.is_concurrent or not _has_daily_values(self.metric):
             return []
 
-        counted = self._counted_time(entered)
-        days = range(entered.since // DAY, -(-min(counted.until, self.cohort.query.grows_until) // DAY))
-        ages = range(min(-((entered.since - counted.until) // DAY), counted.max_age))
-        if not days or not ages:
+        complete_days = range(entered.since // DAY, self._end_of_days(entered))
+        days = range(complete_days.start, min(complete_days.stop, math.ceil(self.cohort.query.grows_until / DAY)))
+        ages = range(min(len(complete_days), _MAX_AGE))
+        if not days:
             return []
 
+        counted = replace(CountedDays.find(self.cohort, complete_days), left_out=self._unknown_entries())
         daily = [DaySpans("calendar", "day", [*days, days.stop]), DaySpans("since_entry", "day", [*ages, ages.stop])]
         samples = self._sample(counted, [*daily, *self._first_and_latest(days, ages)])
         weekly = [
@@ -78,11 +71,11 @@ class TimeSampler:
         if describes_visits(self.metric):
             yield from (DaySpans("since_entry", "latest", [age, ages.stop]) for age in LATER_VISIT_DAYS if age in ages)
 
-    def _sample(self, counted: CountedTime, divisions: Sequence[DaySpans]) -> list[SpanSamples]:
+    def _sample(self, counted: CountedDays, divisions: Sequence[DaySpans]) -> list[SpanSamples]:
         if not divisions:
             return []
         caps = [measured.cap for measured in self.measurements]
-        sums = self.cohort.summarise(sum_spans, self.metric, caps, self.cohort.weights, counted, divisions)
+        sums = self.cohort.summarise(sum_spans, self.metric, caps, counted, divisions)
         spans = [(each.basis, each.kind, *limits) for each in divisions for limits in pairwise(each.limits)]
         return [
             SpanSamples(*span, *self._finish(control, candidate))
@@ -95,34 +88,21 @@ class TimeSampler:
         samples = ControlAndCandidate(*(sample_from(side.sums, self.metric.quantile) for side in sums))
         return samples, ControlAndCandidate(*(side.presence for side in sums))
 
-    def _counted_time(self, entered: TimeSpan) -> CountedTime:
-        """Return which units and days count."""
-        cohort = self.cohort
-        horizon = cohort.horizon
+    def _unknown_entries(self) -> list[TimeSpan]:
+        """Return the entry times of the units whose events the lake lacks. Facts do not say when events happened."""
+        horizon = self.cohort.horizon
+        known_since = max(horizon.known_since(part, self.cohort.history) for part in self.metric.parts)
+        uncovered = chain(*(measured.uncovered for measured in self.measurements))
+        return [TimeSpan(0, max(known_since, horizon.events_since)), *uncovered]
+
+    def _end_of_days(self, entered: TimeSpan) -> int:
+        """Return the first day that is incomplete, or too late to have any event that counts."""
+        horizon = self.cohort.horizon
         parts = self.metric.parts
-        # Facts outlast events, but do not say when the events happened.
-        known_since = max(horizon.events_since, *(horizon.known_since(part, cohort.history) for part in parts))
-        left_out = [TimeSpan(0, known_since), *chain(*(measured.uncovered for measured in self.measurements))]
-
         complete_until = min(map(horizon.complete_until, parts))
-        last_event_at = max(cohort.query.grows_until, entered.until + max(part.window.minimum for part in parts))
-        until = _midnight(complete_until) if complete_until < last_event_at else _midnight(last_event_at) + DAY
-
-        stops = [stop for stop in chain(*cohort.stops) if stop.since > entered.since]
-        stopped_days = [TimeSpan(_midnight(stop.since), stop.until) for stop in stops]
-        counted = CountedTime(left_out, until, stopped_days, changes=[], max_age=_MAX_AGE)
-
-        returns = cohort.summarise(_count_returns, stops)
-        if all(side.moved <= MAX_MOVED_SHARE * side.units for side in returns):
-            return counted
-        changes = self._changes_of_split(entered)
-        return counted._replace(changes=changes) if changes else counted._replace(max_age=1)
-
-    def _changes_of_split(self, entered: TimeSpan) -> list[Instant]:
-        """Return when the split of new units changed, or the flag file got another allocation."""
-        edits = [allocation.used.until for allocation in self.cohort.history.allocations[:-1] if allocation.used]
-        period_ends = [period.until for period in self.cohort.periods[:-1]]
-        return sorted(time for time in {*edits, *period_ends} if time > entered.since)
+        is_closed_early = complete_until > horizon.watermark and not any(part.table for part in parts)  # an import
+        last_event_at = max(self.cohort.query.grows_until, entered.until + max(part.window.minimum for part in parts))
+        return min(complete_until // DAY + is_closed_early, last_event_at // DAY + 1)
 
 
 def _has_daily_values(metric: Metric | RatioMetric) -> bool:
@@ -137,14 +117,3 @@ def _are_days_noisy(samples: Sequence[SpanSamples], basis: TimeBasis) -> bool:
     if not days or days[-1].end - days[0].start < 2 * _WEEK:
         return False
     return median(min(sample.units_with_rows for sample in day.pair) for day in days) < MIN_UNITS_PER_DAY
-
-
-def _midnight(time: Instant) -> Instant:
-    return time // DAY * DAY
-
-
-def _count_returns(group: UnitGroup, stops: Sequence[TimeSpan]) -> _Returns:
-    """Count the returning units. A last call during a stop says nothing about the split."""
-    has_returned = (group["return_days"] > 0) & ~is_during(stops, group["last_at"])
-    has_moved = has_returned & ~group.was_last_in(group.variation)
-    return _Returns(int(np.count_nonzero(has_returned)), int(np.count_nonzero(has_moved)))

@@ -8,17 +8,16 @@ from typing import NamedTuple
 
 import numpy as np
 
-from contracts.durations import DAY, Instant
+from contracts.durations import DAY
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.traits import counts_every_unit
+from readout.observe.metrics.counted_days import CountedDays
 from readout.observe.metrics.sums import RatioSums, SampleSums, dot
 from readout.result import SpanKind, TimeBasis
 from sinks.formats.arrays import Integers, expand_ranges, is_run_start
-from unit_metrics.cohorts.cohort import UnitWeights
 from unit_metrics.entries.daily_values import UnitCells, combine_cells, daily_window, keeps_readings
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.kernel.arrays import Floats
-from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.summaries import Extent, merge
 
@@ -29,26 +28,6 @@ class DaySpans(NamedTuple):
     basis: TimeBasis
     kind: SpanKind
     limits: Sequence[int]
-
-
-class CountedTime(NamedTuple):
-    """Which units and events count."""
-
-    left_out: Sequence[TimeSpan]
-    """The entry times of the units that do not count."""
-    until: Instant
-    """The end of the last complete day."""
-    stopped: Sequence[TimeSpan]
-    """A day does not count if it begins in one of these spans."""
-    changes: Sequence[Instant]
-    """A unit counts until the start of the day with the first of these times after its entry."""
-    max_age: int
-    """For how many days after its entry a unit counts."""
-
-    def ends(self, entered_at: Integers) -> Integers:
-        """Return the midnight until which each unit counts."""
-        next_changes = np.array([*self.changes, self.until])[np.searchsorted(self.changes, entered_at, "right")]
-        return np.asarray(np.minimum(next_changes // DAY * DAY, self.until))
 
 
 class SpanSums(NamedTuple):
@@ -77,28 +56,25 @@ class _UnitSpans(NamedTuple):
 
 
 @np.errstate(over="ignore", invalid="ignore")  # a figure that is too large is left out later
-def sum_spans(  # noqa: PLR0913, PLR0917 - what to sum
+def sum_spans(
     group: UnitGroup,
     metric: Metric | RatioMetric,
     caps: Sequence[float | None],
-    weights: UnitWeights,
-    counted: CountedTime,
+    counted: CountedDays,
     divisions: Sequence[DaySpans],
 ) -> list[SpanSums]:
     """Return the sums of each span of each division. `caps` has the highest value of each part of the metric."""
-    unit_weights = weights.of_units(group) * group.entered_outside(counted.left_out)
-    ends = counted.ends(group.entered_at)
-    end_days = np.where(unit_weights > 0, ends // DAY, 0)
-
+    weights = counted.weights.of_units(group) * group.entered_outside(counted.left_out)
+    periods = counted.periods_of(group)
     cells = []
     for part in metric.parts:
         own = UnitCells.of(group, part, daily_window(metric, part))
-        is_counted = (own.day < end_days[own.unit]) & (own.age < counted.max_age)
-        cells.append(own.only(is_counted & ~is_during(counted.stopped, own.day * DAY)))
+        cells.append(own.only((weights > 0)[own.unit] & counted.contains(periods[own.unit], own.day)))
 
     lengths = reduce(np.maximum, (group.window_lengths(daily_window(metric, part)) for part in metric.parts))
-    lengths = np.minimum(lengths.clip(max=counted.max_age * DAY), ends - group.entered_at)
-    summer = _SpanSummer(metric, caps, cells, unit_weights * (lengths > 0), group.entered_at, lengths)
+    lengths = np.minimum(lengths, counted.days.stop * DAY - group.entered_at)
+    entry_positions = counted.positions(periods, group.entered_at // DAY)
+    summer = _SpanSummer(metric, caps, cells, counted, weights, group.entered_at, lengths, entry_positions)
     return [sums for division in divisions for sums in summer.sum(division)]
 
 
@@ -109,10 +85,13 @@ class _SpanSummer:
     metric: Metric | RatioMetric
     caps: Sequence[float | None]
     cells: Sequence[UnitCells]
+    counted: CountedDays
     weights: Floats
     entered_at: Integers
     lengths: Integers
     """For how long after its entry each unit's events count."""
+    entry_positions: Integers
+    """The `CountedDays.positions` of each unit's period and day of entry."""
 
     def sum(self, division: DaySpans) -> Iterator[SpanSums]:
         parts = [
@@ -130,8 +109,11 @@ class _SpanSummer:
     def _eligible_weights(self, basis: TimeBasis, start: int, end: int) -> Floats:
         """Return each unit's weight if its events would count in a span, and otherwise 0."""
         if basis == "since_entry":
-            return self.weights * (self.lengths > start * DAY)
-        return self.weights * ((self.entered_at < end * DAY) & (self.entered_at + self.lengths > start * DAY))
+            is_in_window = self.lengths > start * DAY
+        else:
+            is_in_window = (self.entered_at < end * DAY) & (self.entered_at + self.lengths > start * DAY)
+        has_counted_day = self.counted.has_any(basis, start, end).take(self.entry_positions)
+        return np.asarray(self.weights * (is_in_window & has_counted_day))
 
     def _sum_span(self, values: _UnitSpans, eligible: Floats) -> SpanSums:
         metric = self.metric

@@ -42,9 +42,9 @@ def page(backtest: Backtest) -> str:
 
 
 def _y_position(rule: RuleBacktest, value: float) -> float:
-    """Return how far down a value is in the chart of its rule. Values below 0 are drawn at the bottom."""
+    """Return how far down a value is in the chart of its rule."""
     points = [point for curve in rule["curves"] for point in curve["points"]]
     values = [point["value"] or 0 for point in points]
     highest = float(max([*values, 1.25 * rule["limit"]]))  # leaves space above the threshold
-    top = 1 if highest == 0 else highest  # avoids a division by 0
-    return round(_HEIGHT * (1 - max(value, 0) / top), 1)
+    lowest = float(min([0, *values, rule["limit"]]))
+    return round(_HEIGHT * (highest - value) / (highest - lowest), 1) if highest > lowest else _HEIGHT

@@ -96,12 +96,12 @@ def effect_charts(readout: FullReadout) -> Iterator[EffectCharts]:
 
         overall = scale.limits(row)[1:2]
         values = [0, *overall, *(value for points in series for point in points for value in scale.limits(point))]
-        axis = ValueAxis(min(values), max(values), steps=5)
+        axis = ValueAxis(min(values), max(values), steps=6)
         is_harmed = row.verdict == "worse" or (row.name, row.variation) in harmed
         yield EffectCharts(
             row=row,
             title=metric_label(row) + (f" with {row.variation}" if readout.has_several_candidates else ""),
-            measure="change in points" if is_percentage(row) and not scale.is_relative else "change",
+            measure=_describe_measure(scale),
             charts=[_chart(points, scale, axis, row.unit or readout.unit) for points in series],
             ticks=axis.ticks(scale.format_tick),
             zero=axis.place(0),
@@ -109,6 +109,12 @@ def effect_charts(readout: FullReadout) -> Iterator[EffectCharts]:
             change=effect.change.text if effect.change else "",
             is_notable=row.role == "primary" or is_harmed or effect.change is not None,
         )
+
+
+def _describe_measure(scale: _Scale) -> str:
+    if scale.is_relative:
+        return "relative change"
+    return "change in points" if is_percentage(scale.row) else "change"
 
 
 def _shown_points(effect: EffectOverTime, basis: TimeBasis, scale: _Scale) -> list[TimePoint]:
