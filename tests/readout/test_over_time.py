@@ -147,7 +147,7 @@ SHAPES = {
     "highest": (metric("cost", "mean", "max", "decrease"), "max(cost)", "1"),
     "each": (metric("cost", "mean", "each", "decrease"), "sum(cost)", "count(*)"),
     "capped": (metric("cost", "mean", "sum", "increase", "3d", missing=0, cap=2), "least(sum(cost), 2)", None),
-    "per_customer": (metric("cost", "mean", "mean", "decrease", unit="customer_id"), "avg(cost)", "1"),
+    "per_customer": (metric("cost", "mean", "mean", "decrease", event="billed", unit="customer_id"), "avg(cost)", "1"),
     "ratio": (
         {"kind": "ratio", "numerator": "spent", "denominator": "tasks", "goal": "decrease"},
         "sum(cost)",
@@ -185,9 +185,9 @@ def ramped(tmp_path_factory):
     events = []
     for day, unit, variation, entry in calls:
         values = {"solved": int(play.rng.random() < 0.3 + day / 15), "cost": round(play.rng.uniform(0.5, 2), 3)}
-        named = {"attributes": {"customer_id": f"of_{unit}"}}
-        play.expose(day, unit, variation, **named)
-        play.send("outcomes", day + MINUTE, unit, variation, event="done", **values, **named)
+        play.expose(day, unit, variation, attributes={"customer_id": f"of_{unit}"})
+        play.send("outcomes", day + MINUTE, unit, variation, event="done", **values)
+        play.send("outcomes", day + MINUTE, f"of_{unit}", None, event="billed", **values)
         events.append({"unit": unit, "variation": variation, "entry": at(entry), "time": at(day + MINUTE), **values})
 
     with duckdb.connect() as database:
@@ -249,7 +249,7 @@ def test_each_figure_equals_a_plain_query(ramped, name):
     for point in spans:
         (control, control_units), (candidate, units) = plain_figures(database, name, point)
         assert (point.control_units, point.units) == (control_units, units), point
-        tolerance = 0.01 if name == "median" else 1e-7  # equal weights interpolate
+        tolerance = 0.01 if name == "median" else 1e-6  # the periods' weights are rounded
         assert (point.control_value, point.value) == pytest.approx((control, candidate), abs=tolerance), point
         assert point.effect == pytest.approx(point.value - point.control_value, abs=1e-7)
     assert effect(result, name).change is None

@@ -158,7 +158,8 @@ def test_the_rest_of_a_running_test_opens_on_request(browser, states):
     text = " ".join(phone.inner_text("main").split())
     assert [fact for fact in facts_of(result) if " ".join(fact.split()) not in text] == []
     assert phone.locator("#segments tbody tr:visible").count() == len(result.segments_by_metric) == 6
-    assert phone.locator("figure:visible").count() == phone.locator("figure").count() > 10
+    assert phone.locator("figure:visible").count() == phone.locator("figure").count() >= 10
+    assert phone.locator("#over-time figure").count() >= 3
     phone.close()
 
 

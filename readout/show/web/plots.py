@@ -7,7 +7,7 @@ from typing import Final
 
 from contracts.text.formatting import count_of, digits, share
 from readout.format import format_value, is_percentage, metric_label, moment, with_unit
-from readout.result import BaseReadout, FullReadout, MetricRow
+from readout.result import STOP_STEPS, BaseReadout, FullReadout, MetricRow
 from readout.show.incidents import incidents_in
 from readout.show.web.axes import BarSection, StateBand, TimeAxis, TimeMarker, TimePlot, ValueAxis
 from readout.show.web.causes import INCIDENT_TITLES, TRAFFIC, causes, signalled_subjects
@@ -78,6 +78,11 @@ class ReleasePlots:
         subjects = [*causes(self._readout), *(row.name for row in metrics)]
         first = next((subject for subject in subjects if subject in plots), TRAFFIC)
         return [plots.pop(first), *plots.values()]
+
+    def explains_step(self) -> bool:
+        """Return whether a reader needs these charts and their timeline: after a signal, a new model, or any stop."""
+        has_new_model = any(milestone.kind == "model" for milestone in self._readout.timeline.milestones)
+        return bool(self._readout.signals) or has_new_model or self._readout.next_step in {*STOP_STEPS, "resume"}
 
     def shows_signalled_metric(self) -> bool:
         """Return whether a signal is about a metric that has a chart. An hour of requests cannot show such harm."""
