@@ -68,7 +68,7 @@ def test_a_fading_effect_is_named_drawn_and_exported(bootstrap, deploy, tmp_path
     assert "has changed from +22.0 points in the first 7 days to −4.0 points" in page
     assert page.index("<em>+22.0</em>") < page.index("<em>+5.0</em>") < page.index("<em>−4.0</em>")
 
-    exported = deployment.evidence("export", "tables", str(tmp_path / "tables"))
+    exported = deployment.evidence("export", "tables", "--to", str(tmp_path / "tables"))
     assert exported.returncode == 0, exported.stderr
     table = duckdb.read_parquet(f"{tmp_path}/tables/results_over_time/*.parquet")
     weeks = table.filter("basis = 'calendar' AND span = 'week'").order("from_time").select("effect").fetchall()

@@ -2,8 +2,10 @@
 
 A unit's readings are divided into *cells*: at each midnight UTC, and at each whole day after its entry. If Ada enters
 on Monday at 15:00, cell 0 is the rest of Monday, cell 1 is Tuesday until 15:00, and cell 2 is the rest of Tuesday. So
-any span of calendar days, and any span of days since entry, consists of whole cells. An entry lists only the cells that
-have readings, and they depend on nothing but the unit's own rows.
+any span of calendar days, and any span of days since entry, consists of whole cells. An entry has only the cells with
+readings, and they depend on nothing but the unit's own rows.
+
+An entry's cells are one binary value. Entries are filtered and sorted in each readout, which is slower with lists.
 """
 
 from collections.abc import Iterator
@@ -26,12 +28,14 @@ from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.ranges import EntryWindows
 
 ACTIVE_DAYS: Final = "active_days"
-"""The column with each calendar day on which a unit had a call: twice the days since its entry, plus 1 if mixed."""
+"""The column with the calendar days on which a unit had a call."""
 
 _CELLS: Final = "_cells_"
-_SIZES: Final = "_cell_sizes_"
-_VALUES: Final = "_cell_values_"
+_READINGS: Final = "_readings_"
 """The suffixes of a metric's columns. The length of the `daily_window` follows, since a ratio may need another one."""
+
+_CELL: Final = np.dtype([("number", np.uint8), ("size", np.int32), ("value", np.float64)])
+_ACTIVE_DAY: Final = np.dtype([("days_after_entry", np.uint8), ("is_mixed", np.bool_)])
 
 
 class UnitCells(NamedTuple):
@@ -41,31 +45,24 @@ class UnitCells(NamedTuple):
     """The row of each cell's unit in the group."""
     day: Integers
     """The calendar day, counted from 1970."""
-    age: Integers
+    age: npt.NDArray[np.uint8]
     """The whole days since the unit's entry."""
-    sizes: Integers
+    sizes: Floats
     """The number of readings."""
-    values: npt.NDArray[np.number]
-    """The aggregate of each cell, but the sum for a mean. For a quantile of calls: all readings, cell after cell."""
+    values: Floats
+    """The aggregate of each cell, but the sum for a mean. With `readings`, the position of the cell's first reading."""
+    readings: Floats | None
+    """All readings, if the metric is a quantile of calls."""
 
     @classmethod
-    def of(cls, group: UnitGroup, part: Metric, window: MetricWindow) -> Self:
-        cells, sizes, values = (
-            group.metric_column(part.name, f"{suffix}{window.maximum}") for suffix in (_CELLS, _SIZES, _VALUES)
-        )
-        counts = cells.sizes.to_numpy()
-        numbers = _flatten(cells).astype(np.int16)
-        day = np.repeat(group.entered_at // DAY, counts) + (numbers + 1 >> 1)
-        unit = np.repeat(np.arange(len(counts)), counts)
-        return cls(unit, day, numbers >> 1, _flatten(sizes), _flatten(values))
-
-    def only(self, is_kept: Booleans) -> UnitCells:
-        """Return some of the cells."""
-        if is_kept.all():
-            return self
-        has_all_readings = len(self.values) > len(self.sizes)
-        values = self.values[np.repeat(is_kept, self.sizes) if has_all_readings else is_kept]
-        return UnitCells(self.unit[is_kept], self.day[is_kept], self.age[is_kept], self.sizes[is_kept], values)
+    def of(cls, group: UnitGroup, metric: Metric, window: MetricWindow) -> Self:
+        cells, unit = _unpack(group.metric_column(metric.name, f"{_CELLS}{window.maximum}"), _CELL)
+        numbers, sizes = cells["number"].copy(), cells["size"].astype(float)
+        day = (group.entered_at // DAY).take(unit) + (numbers + 1 >> 1)
+        if not _keeps_readings(metric):
+            return cls(unit, day, numbers >> 1, sizes, cells["value"].copy(), None)
+        readings = _view(group.metric_column(metric.name, f"{_READINGS}{window.maximum}"), np.dtype(np.float64))
+        return cls(unit, day, numbers >> 1, sizes, np.cumsum(sizes) - sizes, readings)
 
 
 class ActiveDays(NamedTuple):
@@ -78,10 +75,8 @@ class ActiveDays(NamedTuple):
 
     @classmethod
     def of(cls, group: UnitGroup) -> Self:
-        counts = group[ACTIVE_DAYS].sizes.to_numpy()
-        numbers = _flatten(group[ACTIVE_DAYS])
-        day = np.repeat(group.entered_at // DAY, counts) + (numbers >> 1)
-        return cls(np.repeat(np.arange(len(counts)), counts), day, numbers & 1 > 0)
+        days, unit = _unpack(group[ACTIVE_DAYS], _ACTIVE_DAY)
+        return cls(unit, (group.entered_at // DAY).take(unit) + days["days_after_entry"], days["is_mixed"])
 
 
 def daily_window(metric: Metric | RatioMetric, part: Metric) -> MetricWindow:
@@ -89,40 +84,32 @@ def daily_window(metric: Metric | RatioMetric, part: Metric) -> MetricWindow:
     return MetricWindow(part.window.minimum, MAX_WINDOW) if describes_visits(metric) else part.window
 
 
-def keeps_readings(metric: Metric | RatioMetric) -> bool:
-    """Return whether cells have all readings of a metric, rather than one value each."""
-    return metric.per_call and metric.quantile is not None
-
-
 def list_cells(
     metric: Metric, window: MetricWindow, windows: EntryWindows, readings: Floats, is_compared: Booleans
-) -> Iterator[tuple[str, pa.ListViewArray]]:
+) -> Iterator[tuple[str, pa.Array]]:
     """Yield the suffix and the values of each column with a metric's cells. Only compared entries get any."""
     is_known = ~np.isnan(readings)
     ranges = windows.ranges(window, metric.min_event_age).among(is_known)
     counts = ranges.sizes * is_compared
     rows = expand_ranges(ranges.start, counts)
-    values = filter_array(readings, is_known).take(rows)
+    values = filter_array(readings, is_known).take(rows).astype(float, copy=False)
     values = as_counted(metric, values) if metric.per_call else values
 
     entered_at = np.repeat(windows.entered_at, counts)
     times = np.maximum(filter_array(windows.events["time"], is_known).take(rows), entered_at)
-    cells = (times // DAY - entered_at // DAY + (times - entered_at) // DAY).astype(np.uint8)
-
-    starts, cell_counts = _find_runs(cells, counts)
+    numbers = (times // DAY - entered_at // DAY + (times - entered_at) // DAY).astype(np.uint8)
+    starts, cell_counts = _find_runs(numbers, counts)
     stops = np.append(starts, len(rows))[1:]
 
-    yield f"{_CELLS}{window.maximum}", _as_lists(cells[starts], cell_counts)
-    yield f"{_SIZES}{window.maximum}", _as_lists((stops - starts).astype(np.int32), cell_counts)
-    if keeps_readings(metric):
-        yield f"{_VALUES}{window.maximum}", _as_lists(values, counts)
-    elif metric.aggregate == "mean":
-        yield f"{_VALUES}{window.maximum}", _as_lists(sum_ranges(values, starts, stops), cell_counts)
-    else:
-        yield f"{_VALUES}{window.maximum}", _as_lists(aggregate_ranges(metric, values, starts, stops), cell_counts)
+    is_mean = metric.aggregate == "mean"
+    totals = sum_ranges(values, starts, stops) if is_mean else aggregate_ranges(metric, values, starts, stops)
+    cells = np.rec.fromarrays([numbers[starts], stops - starts, totals], _CELL)
+    yield f"{_CELLS}{window.maximum}", _pack(cells, cell_counts)
+    if _keeps_readings(metric):
+        yield f"{_READINGS}{window.maximum}", _pack(values, counts)
 
 
-def list_active_days(entering: FirstExposures, is_compared: Booleans) -> pa.ListViewArray:
+def list_active_days(entering: FirstExposures, is_compared: Booleans) -> pa.Array:
     """Return the column `ACTIVE_DAYS`. Only compared entries get any days."""
     calls = entering.calls
     counts = (calls.find(entering.unit, entering.time + MAX_WINDOW) - entering.positions) * is_compared
@@ -131,15 +118,19 @@ def list_active_days(entering: FirstExposures, is_compared: Booleans) -> pa.List
     is_other = calls["variation"].take(rows) != np.repeat(calls["variation"][entering.positions], counts)
 
     starts, day_counts = _find_runs(days, counts)
-    return _as_lists(2 * days[starts] + np.logical_or.reduceat(is_other, starts), day_counts)
+    return _pack(np.rec.fromarrays([days[starts], np.logical_or.reduceat(is_other, starts)], _ACTIVE_DAY), day_counts)
 
 
-def combine_cells(metric: Metric, values: npt.NDArray[np.number], group: Integers, sizes: Floats) -> Floats:
-    """Return the metric of each group of cells, which has `sizes` readings. With `aggregate: each`, return the sum."""
-    if metric.per_call:
-        totals = np.bincount(group, values, len(sizes))
-        return totals / sizes if metric.shares_unit_weight else totals
-    return aggregate_groups(metric, values.astype(float), group, sizes.astype(np.int64))
+def combine_cells(metric: Metric, values: Floats, unit: Integers, sizes: Floats) -> Floats:
+    """Return each unit's metric from some cells, which have `sizes` readings per unit. For `each`, return the sum."""
+    if not metric.per_call:
+        return aggregate_groups(metric, values, unit, sizes.astype(np.int64))
+    totals = np.bincount(unit, values, len(sizes)) / (np.maximum(sizes, 1) if metric.shares_unit_weight else 1)
+    return np.where(sizes > 0, totals, np.nan)
+
+
+def _keeps_readings(metric: Metric) -> bool:
+    return metric.per_call and metric.quantile is not None
 
 
 def _find_runs(numbers: npt.NDArray[np.uint8], counts: npt.NDArray[np.integer]) -> tuple[Integers, Integers]:
@@ -151,15 +142,25 @@ def _find_runs(numbers: npt.NDArray[np.uint8], counts: npt.NDArray[np.integer]) 
     return starts, np.diff(starts.searchsorted(first_rows), append=len(starts))
 
 
-def _as_lists(values: npt.NDArray[Any], counts: npt.NDArray[np.integer]) -> pa.ListViewArray:
-    sizes = counts.astype(np.int32)
-    return pa.ListViewArray.from_arrays(np.cumsum(sizes, dtype=np.int32) - sizes, sizes, values)
+def _pack(items: npt.NDArray[Any], counts: npt.NDArray[np.integer]) -> pa.Array:
+    """Return a binary column in which each entry has its number of items."""
+    offsets = np.append(0, np.cumsum(counts, dtype=np.int64)) * items.itemsize
+    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(items.tobytes())]
+    return pa.Array.from_buffers(pa.large_binary(), len(counts), buffers)
 
 
-def _flatten(lists: pa.ListViewArray) -> npt.NDArray[Any]:
-    """Return the numbers of all lists. Consecutive lists need no copy."""
-    starts, sizes = lists.offsets.to_numpy(), lists.sizes.to_numpy()
-    numbers: npt.NDArray[Any] = lists.values.to_numpy()
-    if len(starts) and np.array_equal(starts[1:], (starts + sizes)[:-1]):
-        return numbers[starts[0] : starts[-1] + sizes[-1]]
-    return numbers.take(expand_ranges(starts, sizes))
+def _unpack(column: pa.Array, item: np.dtype[Any]) -> tuple[npt.NDArray[Any], Integers]:
+    """Return the items of a binary column, and the row of each item."""
+    counts = np.diff(_offsets(column)) // item.itemsize
+    return _view(column, item), np.repeat(np.arange(len(counts)), counts)
+
+
+def _view(column: pa.Array, item: np.dtype[Any]) -> npt.NDArray[Any]:
+    offsets = _offsets(column)
+    return np.frombuffer(column.buffers()[2][offsets[0] : offsets[-1]] if offsets[-1] else b"", item)
+
+
+def _offsets(column: pa.Array) -> Integers:
+    if not len(column):
+        return np.zeros(1, np.int64)
+    return np.frombuffer(column.buffers()[1], np.int64, len(column) + 1, 8 * column.offset)

@@ -102,7 +102,7 @@ def measure(  # noqa: PLR0913 - options of the query
             measured[column.name + "_early"] = _summarise_early(column, readings, early)
         for window in sorted(daily_windows):
             cells = list_cells(metric, window, matched, _counted(column, matched.events), is_compared)
-            measured |= {column.name + part: lists for part, lists in cells}
+            measured |= {column.name + part: values for part, values in cells}
     return measured
 
 

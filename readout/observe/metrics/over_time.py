@@ -18,9 +18,9 @@ from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.traits import describes_visits
 from readout.observe.metrics.counted_days import CountedDays
 from readout.observe.metrics.samples import sample_from
-from readout.observe.metrics.span_sums import DaySpans, SpanSums, sum_spans
+from readout.observe.metrics.span_sums import DaySpan, SpanSums, sum_spans
 from readout.observed import SamplePair, SpanSamples
-from readout.result import TimeBasis
+from readout.result import SpanKind, TimeBasis
 from readout.thresholds import LATER_VISIT_DAYS, MIN_UNITS_PER_DAY
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.measurement import CohortMeasurement, is_slow_conversion
@@ -53,30 +53,29 @@ class TimeSampler:
             return []
 
         counted = replace(CountedDays.find(self.cohort, complete_days), left_out=self._unknown_entries())
-        daily = [DaySpans("calendar", "day", [*days, days.stop]), DaySpans("since_entry", "day", [*ages, ages.stop])]
+        daily = [*_divide("calendar", "day", [*days, days.stop]), *_divide("since_entry", "day", [*ages, ages.stop])]
         samples = self._sample(counted, [*daily, *self._first_and_latest(days, ages)])
-        weekly = [
-            DaySpans("calendar", "week", [*days[::_WEEK], days.stop]),
-            DaySpans("since_entry", "week", [0, 1, *ages[_WEEK::_WEEK], ages.stop]),  # the first day often differs
-        ]
-        return samples + self._sample(counted, [weeks for weeks in weekly if _are_days_noisy(samples, weeks.basis)])
 
-    def _first_and_latest(self, days: range, ages: range) -> Iterator[DaySpans]:
+        weekly = []
+        if _are_days_noisy(samples, "calendar"):
+            weekly += _divide("calendar", "week", [*days[::_WEEK], days.stop])
+        if _are_days_noisy(samples, "since_entry"):  # the first day stays apart, since it often differs
+            weekly += _divide("since_entry", "week", [0, 1, *ages[_WEEK::_WEEK], ages.stop])
+        return samples + self._sample(counted, weekly) if weekly else samples
+
+    def _first_and_latest(self, days: range, ages: range) -> Iterator[DaySpan]:
         """Yield the spans that show whether the effect has changed, or later visits are harmed."""
         if is_slow_conversion(self.metric):  # a variation whose successes come sooner would seem to fade
             return
         if length := min(len(days) // 2, _WEEK):
-            yield DaySpans("calendar", "first", [days.start, days.start + length])
-            yield DaySpans("calendar", "latest", [days.stop - length, days.stop])
+            yield DaySpan("calendar", "first", days.start, days.start + length)
+            yield DaySpan("calendar", "latest", days.stop - length, days.stop)
         if describes_visits(self.metric):
-            yield from (DaySpans("since_entry", "latest", [age, ages.stop]) for age in LATER_VISIT_DAYS if age in ages)
+            yield from (DaySpan("since_entry", "latest", age, ages.stop) for age in LATER_VISIT_DAYS if age in ages)
 
-    def _sample(self, counted: CountedDays, divisions: Sequence[DaySpans]) -> list[SpanSamples]:
-        if not divisions:
-            return []
+    def _sample(self, counted: CountedDays, spans: Sequence[DaySpan]) -> list[SpanSamples]:
         caps = [measured.cap for measured in self.measurements]
-        sums = self.cohort.summarise(sum_spans, self.metric, caps, counted, divisions)
-        spans = [(each.basis, each.kind, *limits) for each in divisions for limits in pairwise(each.limits)]
+        sums = self.cohort.summarise(sum_spans, self.metric, caps, counted, spans)
         return [
             SpanSamples(*span, *self._finish(control, candidate))
             for span, control, candidate in zip(spans, *sums, strict=True)
@@ -109,6 +108,10 @@ def _has_daily_values(metric: Metric | RatioMetric) -> bool:
     """Return whether a day's value means anything. A `missing` of an hour, or a median of mostly zeros, does not."""
     allowed = {None} if metric.quantile else {None, 0}
     return all(part.missing in allowed for part in metric.parts)
+
+
+def _divide(basis: TimeBasis, kind: SpanKind, limits: Sequence[int]) -> list[DaySpan]:
+    return [DaySpan(basis, kind, start, end) for start, end in pairwise(limits)]
 
 
 def _are_days_noisy(samples: Sequence[SpanSamples], basis: TimeBasis) -> bool:

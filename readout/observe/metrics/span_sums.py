@@ -1,10 +1,9 @@
 """Sums a metric in spans of days, for the units of a block. Each unit counts once per span, however active it is."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import reduce
-from itertools import pairwise
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 import numpy as np
 
@@ -12,22 +11,22 @@ from contracts.durations import DAY
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.traits import counts_every_unit
 from readout.observe.metrics.counted_days import CountedDays
-from readout.observe.metrics.sums import RatioSums, SampleSums, dot
+from readout.observe.metrics.sums import RatioSums, SampleSums
 from readout.result import SpanKind, TimeBasis
-from sinks.formats.arrays import Integers, expand_ranges, is_run_start
-from unit_metrics.entries.daily_values import UnitCells, combine_cells, daily_window, keeps_readings
+from sinks.formats.arrays import Booleans, Integers, expand_ranges, filter_array
+from unit_metrics.entries.daily_values import UnitCells, combine_cells, daily_window
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.tasks.distribution import WeightedDistribution
-from unit_metrics.tasks.summaries import Extent, merge
 
 
-class DaySpans(NamedTuple):
-    """Consecutive spans of days. For example, the limits 0, 1 and 7 give the first day, and the rest of that week."""
+class DaySpan(NamedTuple):
+    """Some days, counted from 1970 or from each unit's entry. `end` is the day after the last."""
 
     basis: TimeBasis
     kind: SpanKind
-    limits: Sequence[int]
+    start: int
+    end: int
 
 
 class SpanSums(NamedTuple):
@@ -44,15 +43,26 @@ class SpanSums(NamedTuple):
         return self.mass / self.eligible_weight if self.eligible_weight else 0.0
 
 
-class _UnitSpans(NamedTuple):
-    """A value for each unit in each span in which it has readings."""
+class _CellsByDay(NamedTuple):
+    """The cells that count, in order of their day. So the cells of a span are consecutive."""
 
-    span: Integers
+    day: Integers
     unit: Integers
-    totals: Floats
-    """For a quantile of calls: where the unit's readings begin in `UnitCells.values`."""
     sizes: Floats
-    """The number of readings, or the denominator of a ratio."""
+    values: Floats
+
+    @classmethod
+    def of(cls, cells: UnitCells, basis: TimeBasis, is_counted: Booleans) -> Self:
+        days = cells.day if basis == "calendar" else cells.age
+        last_key = np.iinfo(np.uint16).max  # 16 bits sort in linear time, and hold the days until 2149
+        order = np.argsort(np.where(is_counted, days.astype(np.uint16), last_key), kind="stable")
+        order = order[: np.count_nonzero(is_counted)]
+        sorted_days = days.take(order).astype(np.int64, copy=False)
+        return cls(sorted_days, cells.unit.take(order), cells.sizes.take(order), cells.values.take(order))
+
+    def during(self, span: DaySpan) -> _CellsByDay:
+        rows = slice(*self.day.searchsorted([span.start, span.end]))
+        return _CellsByDay(self.day[rows], self.unit[rows], self.sizes[rows], self.values[rows])
 
 
 @np.errstate(over="ignore", invalid="ignore")  # a figure that is too large is left out later
@@ -61,21 +71,43 @@ def sum_spans(
     metric: Metric | RatioMetric,
     caps: Sequence[float | None],
     counted: CountedDays,
-    divisions: Sequence[DaySpans],
+    spans: Sequence[DaySpan],
 ) -> list[SpanSums]:
-    """Return the sums of each span of each division. `caps` has the highest value of each part of the metric."""
+    """Return the sums of each span. `caps` has the highest value of each part of the metric."""
     weights = counted.weights.of_units(group) * group.entered_outside(counted.left_out)
     periods = counted.periods_of(group)
-    cells = []
+    by_basis: dict[TimeBasis, list[_CellsByDay]] = {span.basis: [] for span in spans}
     for part in metric.parts:
-        own = UnitCells.of(group, part, daily_window(metric, part))
-        cells.append(own.only((weights > 0)[own.unit] & counted.contains(periods[own.unit], own.day)))
+        cells = UnitCells.of(group, part, daily_window(metric, part))
+        is_counted = (weights > 0).take(cells.unit) & counted.contains(periods.take(cells.unit), cells.day)
+        for basis, parts in by_basis.items():
+            parts.append(_CellsByDay.of(cells, basis, is_counted))
 
     lengths = reduce(np.maximum, (group.window_lengths(daily_window(metric, part)) for part in metric.parts))
-    lengths = np.minimum(lengths, counted.days.stop * DAY - group.entered_at)
-    entry_positions = counted.positions(periods, group.entered_at // DAY)
-    summer = _SpanSummer(metric, caps, cells, counted, weights, group.entered_at, lengths, entry_positions)
-    return [sums for division in divisions for sums in summer.sum(division)]
+    ends = np.minimum(group.entered_at + lengths, counted.days.stop * DAY)
+    eligibility = _Eligibility(counted, group.entered_at, ends, counted.positions(periods, group.entered_at // DAY))
+    summer = _SpanSummer(metric, caps, weights, cells.readings)
+    return [summer.sum([part.during(span) for part in by_basis[span.basis]], eligibility.of(span)) for span in spans]
+
+
+@dataclass(frozen=True)
+class _Eligibility:
+    """Says which units could have an event that counts in a span."""
+
+    counted: CountedDays
+    entered_at: Integers
+    ends: Integers
+    """Until when each unit's events count."""
+    entry_positions: Integers
+    """The `CountedDays.positions` of each unit's period and day of entry."""
+
+    def of(self, span: DaySpan) -> Booleans:
+        if span.basis == "since_entry":
+            is_in_window = self.ends - self.entered_at > span.start * DAY
+        else:
+            is_in_window = (self.entered_at < span.end * DAY) & (self.ends > span.start * DAY)
+        has_counted_day = self.counted.has_any(span.basis, span.start, span.end).take(self.entry_positions)
+        return np.asarray(is_in_window & has_counted_day)
 
 
 @dataclass(frozen=True)
@@ -84,107 +116,57 @@ class _SpanSummer:
 
     metric: Metric | RatioMetric
     caps: Sequence[float | None]
-    cells: Sequence[UnitCells]
-    counted: CountedDays
     weights: Floats
-    entered_at: Integers
-    lengths: Integers
-    """For how long after its entry each unit's events count."""
-    entry_positions: Integers
-    """The `CountedDays.positions` of each unit's period and day of entry."""
+    readings: Floats | None
+    """As in `UnitCells`."""
 
-    def sum(self, division: DaySpans) -> Iterator[SpanSums]:
-        parts = [
-            _combine(part, cells, cap, division)
-            for part, cells, cap in zip(self.metric.parts, self.cells, self.caps, strict=True)
-        ]
-        values = self._divide(self.metric, *parts) if isinstance(self.metric, RatioMetric) else parts[0]
-
-        by_span = np.argsort(values.span.astype(np.int16), kind="stable")
-        first_rows = np.cumsum(np.bincount(values.span, minlength=len(division.limits) - 1))
-        for (start, end), rows in zip(pairwise(division.limits), np.split(by_span, first_rows[:-1]), strict=True):
-            eligible = self._eligible_weights(division.basis, start, end)
-            yield self._sum_span(_UnitSpans(*(column.take(rows) for column in values)), eligible)
-
-    def _eligible_weights(self, basis: TimeBasis, start: int, end: int) -> Floats:
-        """Return each unit's weight if its events would count in a span, and otherwise 0."""
-        if basis == "since_entry":
-            is_in_window = self.lengths > start * DAY
-        else:
-            is_in_window = (self.entered_at < end * DAY) & (self.entered_at + self.lengths > start * DAY)
-        has_counted_day = self.counted.has_any(basis, start, end).take(self.entry_positions)
-        return np.asarray(self.weights * (is_in_window & has_counted_day))
-
-    def _sum_span(self, values: _UnitSpans, eligible: Floats) -> SpanSums:
+    def sum(self, parts: Sequence[_CellsByDay], is_eligible: Booleans) -> SpanSums:
+        """Return the sums of one span, given its cells for each part of the metric."""
         metric = self.metric
-        weights = self.weights.take(values.unit)
-        has_sizes = metric.weighs_by_calls or isinstance(metric, RatioMetric)
-        masses = weights * values.sizes if has_sizes else weights
+        counts = [np.bincount(cells.unit, cells.sizes, len(self.weights)) for cells in parts]
+        has_rows = reduce(np.add, counts) > 0
+        eligible_weights = self.weights * (is_eligible | has_rows)
+        rows = np.flatnonzero(eligible_weights > 0 if counts_every_unit(metric) else has_rows)
 
-        if not len(weights):
-            sums = SampleSums()
-        elif keeps_readings(metric):
-            sums = self._sum_calls(values, masses)
+        if self.readings is not None:
+            sums = self._sum_calls(self.readings, parts[0], counts[0], rows)
         else:
-            distribution = WeightedDistribution.of(values.totals, weights).compact() if metric.quantile else None
-            ratio_sums = RatioSums.of(values.totals, values.sizes if has_sizes else None, weights)
-            sums = SampleSums(values=ratio_sums, distribution=distribution)
-        sums = sums._replace(units=len(weights), weight=float(weights.sum()), units_with_rows=len(weights))
+            values = [self._values(*part)[rows] for part in zip(metric.parts, self.caps, parts, counts, strict=True)]
+            if metric.weighs_by_calls:  # like a ratio, whose denominator is the number of calls
+                values.append(counts[0][rows])
+            sums = self._sum_values(self.weights[rows], *values)
 
-        eligible_weight = float(eligible.sum())
-        if not counts_every_unit(metric):
-            return SpanSums(sums, float(masses.sum()), eligible_weight)
-        eligible[values.unit] = 0
-        return SpanSums(merge(sums, _sum_zeros(eligible)), eligible_weight, eligible_weight)
+        sums = sums._replace(units_with_rows=min(int(np.count_nonzero(has_rows)), sums.units))
+        return SpanSums(sums, sums.values.size if sums.values else 0.0, float(eligible_weights.sum()))
 
-    def _sum_calls(self, values: _UnitSpans, masses: Floats) -> SampleSums:
+    @staticmethod
+    def _values(part: Metric, cap: float | None, cells: _CellsByDay, counts: Floats) -> Floats:
+        """Return each unit's value of a part of the metric; NaN without a value."""
+        values = combine_cells(part, cells.values, cells.unit, counts)
+        if part.missing is not None:
+            values[counts == 0] = part.missing
+        return values if cap is None else np.minimum(values, cap)
+
+    def _sum_values(self, weights: Floats, totals: Floats, sizes: Floats | None = None) -> SampleSums:
+        if sizes is not None:  # a ratio needs both of its parts
+            has_both = ~np.isnan(totals + sizes)
+            weights, totals, sizes = (filter_array(column, has_both) for column in (weights, totals, sizes))
+        if not len(weights):
+            return SampleSums()
+        distribution = WeightedDistribution.of(totals, weights).compact() if self.metric.quantile else None
+        values = RatioSums.of(totals, sizes, weights)
+        return SampleSums(values.count, values.weight, values=values, distribution=distribution)
+
+    def _sum_calls(self, readings: Floats, cells: _CellsByDay, counts: Floats, rows: Integers) -> SampleSums:
         """Return the sums for a quantile of calls. Its interval is as wide as if all calls of a unit were equal."""
-        counts = values.sizes.astype(np.int64)
-        calls = self.cells[0].values.take(expand_ranges(values.totals.astype(np.int64), counts))
-        weights = self.weights.take(values.unit) / (counts if self.metric.shares_unit_weight else 1)
-        call_weights = weights[0] if weights.min() == weights.max() else np.repeat(weights, counts)
+        if not len(rows):
+            return SampleSums()
+        sizes = cells.sizes.astype(np.int64)
+        calls = readings.take(expand_ranges(cells.values.astype(np.int64), sizes))
+        weights = self.weights.take(cells.unit) / (counts.take(cells.unit) if self.metric.shares_unit_weight else 1)
+        call_weights = weights[0] if weights.min() == weights.max() else np.repeat(weights, sizes)
+
+        unit_weights = self.weights[rows] * (1 if self.metric.shares_unit_weight else counts[rows])
+        values = RatioSums.of(np.zeros(len(rows)), None, unit_weights)
         distribution = WeightedDistribution.of(calls, call_weights).compact()
-        return SampleSums(values=RatioSums.of(np.zeros(len(masses)), None, masses), distribution=distribution)
-
-    def _divide(self, metric: RatioMetric, numerator: _UnitSpans, denominator: _UnitSpans) -> _UnitSpans:
-        """Pair the parts of a ratio. A unit needs both, but a part with `missing: 0` is never absent."""
-        unit_count = len(self.weights)
-        keys = [part.span * unit_count + part.unit for part in (numerator, denominator)]
-        all_keys, rows = np.unique(np.concatenate(keys), return_inverse=True)
-
-        totals, sizes = (np.full(len(all_keys), np.nan if part.missing is None else 0.0) for part in metric.parts)
-        totals[rows[: len(numerator.unit)]] = numerator.totals
-        sizes[rows[len(numerator.unit) :]] = denominator.totals
-        has_both = ~np.isnan(totals + sizes)
-        return _UnitSpans(*np.divmod(all_keys[has_both], unit_count), totals[has_both], sizes[has_both])
-
-
-def _combine(metric: Metric, cells: UnitCells, cap: float | None, division: DaySpans) -> _UnitSpans:
-    """Combine each unit's cells in each span into one value."""
-    limits = np.array(division.limits)
-    span_of_day = np.concatenate([[-1], np.repeat(np.arange(len(limits) - 1), np.diff(limits)), [-1]])
-    days = cells.day if division.basis == "calendar" else cells.age
-    spans = span_of_day.take(days - (limits[0] - 1), mode="clip")
-
-    inside = np.flatnonzero(spans >= 0)
-    spans, units = spans.take(inside), cells.unit.take(inside)
-    is_first = is_run_start(units, spans)
-    first_cells = np.flatnonzero(is_first)
-    group = np.cumsum(is_first) - 1
-    sizes = np.bincount(group, cells.sizes.take(inside), len(first_cells))
-
-    if keeps_readings(metric):
-        totals = (np.cumsum(cells.sizes, dtype=float) - cells.sizes).take(inside.take(first_cells))
-    else:
-        totals = combine_cells(metric, cells.values.take(inside), group, sizes)
-    return _UnitSpans(spans.take(first_cells), units.take(first_cells), totals.clip(max=cap) if cap else totals, sizes)
-
-
-def _sum_zeros(weights: Floats) -> SampleSums:
-    """Return the sums of units with the value 0. Those with the weight 0 do not count."""
-    count = int(np.count_nonzero(weights))
-    if not count:
-        return SampleSums()
-    weight, squares = float(weights.sum()), dot(weights, weights)
-    values = RatioSums(count, weight, squares, 0.0, weight, squares, 0.0, 0.0, Extent(0.0, 0.0), is_mean=True)
-    return SampleSums(count, weight, values=values)
+        return SampleSums(values.count, values.weight, values=values, distribution=distribution)
