@@ -47,22 +47,22 @@ class UnitCells(NamedTuple):
     """The calendar day, counted from 1970."""
     age: npt.NDArray[np.uint8]
     """The whole days since the unit's entry."""
-    sizes: Floats
+    sizes: Integers
     """The number of readings."""
     values: Floats
-    """The aggregate of each cell, but the sum for a mean. With `readings`, the position of the cell's first reading."""
+    """The aggregate of each cell, but the sum for a mean."""
     readings: Floats | None
-    """All readings, if the metric is a quantile of calls."""
+    """All readings, cell after cell, if the metric is a quantile of calls."""
 
     @classmethod
     def of(cls, group: UnitGroup, metric: Metric, window: MetricWindow) -> Self:
         cells, unit = _unpack(group.metric_column(metric.name, f"{_CELLS}{window.maximum}"), _CELL)
-        numbers, sizes = cells["number"].copy(), cells["size"].astype(float)
+        numbers = cells["number"].copy()
         day = (group.entered_at // DAY).take(unit) + (numbers + 1 >> 1)
-        if not _keeps_readings(metric):
-            return cls(unit, day, numbers >> 1, sizes, cells["value"].copy(), None)
-        readings = _view(group.metric_column(metric.name, f"{_READINGS}{window.maximum}"), np.dtype(np.float64))
-        return cls(unit, day, numbers >> 1, sizes, np.cumsum(sizes) - sizes, readings)
+        readings = None
+        if _keeps_readings(metric):
+            readings = _view(group.metric_column(metric.name, f"{_READINGS}{window.maximum}"), np.dtype(np.float64))
+        return cls(unit, day, numbers >> 1, cells["size"].astype(np.int64), cells["value"].copy(), readings)
 
 
 class ActiveDays(NamedTuple):

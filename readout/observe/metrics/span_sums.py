@@ -48,8 +48,9 @@ class _CellsByDay(NamedTuple):
 
     day: Integers
     unit: Integers
-    sizes: Floats
+    sizes: Integers
     values: Floats
+    readings: Floats | None
 
     @classmethod
     def of(cls, cells: UnitCells, basis: TimeBasis, is_counted: Booleans) -> Self:
@@ -57,12 +58,20 @@ class _CellsByDay(NamedTuple):
         last_key = np.iinfo(np.uint16).max  # 16 bits sort in linear time, and hold the days until 2149
         order = np.argsort(np.where(is_counted, days.astype(np.uint16), last_key), kind="stable")
         order = order[: np.count_nonzero(is_counted)]
+
+        sizes, readings = cells.sizes.take(order), cells.readings
+        if readings is not None:
+            first_readings = np.cumsum(cells.sizes) - cells.sizes
+            readings = readings.take(expand_ranges(first_readings.take(order), sizes))
         sorted_days = days.take(order).astype(np.int64, copy=False)
-        return cls(sorted_days, cells.unit.take(order), cells.sizes.take(order), cells.values.take(order))
+        return cls(sorted_days, cells.unit.take(order), sizes, cells.values.take(order), readings)
 
     def during(self, span: DaySpan) -> _CellsByDay:
         rows = slice(*self.day.searchsorted([span.start, span.end]))
-        return _CellsByDay(self.day[rows], self.unit[rows], self.sizes[rows], self.values[rows])
+        readings = self.readings
+        if readings is not None:
+            readings = readings[self.sizes[: rows.start].sum() : self.sizes[: rows.stop].sum()]
+        return _CellsByDay(self.day[rows], self.unit[rows], self.sizes[rows], self.values[rows], readings)
 
 
 @np.errstate(over="ignore", invalid="ignore")  # a figure that is too large is left out later
@@ -86,7 +95,7 @@ def sum_spans(
     lengths = reduce(np.maximum, (group.window_lengths(daily_window(metric, part)) for part in metric.parts))
     ends = np.minimum(group.entered_at + lengths, counted.days.stop * DAY)
     eligibility = _Eligibility(counted, group.entered_at, ends, counted.positions(periods, group.entered_at // DAY))
-    summer = _SpanSummer(metric, caps, weights, cells.readings)
+    summer = _SpanSummer(metric, caps, weights)
     return [summer.sum([part.during(span) for part in by_basis[span.basis]], eligibility.of(span)) for span in spans]
 
 
@@ -117,8 +126,6 @@ class _SpanSummer:
     metric: Metric | RatioMetric
     caps: Sequence[float | None]
     weights: Floats
-    readings: Floats | None
-    """As in `UnitCells`."""
 
     def sum(self, parts: Sequence[_CellsByDay], is_eligible: Booleans) -> SpanSums:
         """Return the sums of one span, given its cells for each part of the metric."""
@@ -128,8 +135,8 @@ class _SpanSummer:
         eligible_weights = self.weights * (is_eligible | has_rows)
         rows = np.flatnonzero(eligible_weights > 0 if counts_every_unit(metric) else has_rows)
 
-        if self.readings is not None:
-            sums = self._sum_calls(self.readings, parts[0], counts[0], rows)
+        if (calls := parts[0].readings) is not None:
+            sums = self._sum_calls(calls, parts[0], counts[0], rows)
         else:
             values = [self._values(*part)[rows] for part in zip(metric.parts, self.caps, parts, counts, strict=True)]
             if metric.weighs_by_calls:  # like a ratio, whose denominator is the number of calls
@@ -157,14 +164,12 @@ class _SpanSummer:
         values = RatioSums.of(totals, sizes, weights)
         return SampleSums(values.count, values.weight, values=values, distribution=distribution)
 
-    def _sum_calls(self, readings: Floats, cells: _CellsByDay, counts: Floats, rows: Integers) -> SampleSums:
+    def _sum_calls(self, calls: Floats, cells: _CellsByDay, counts: Floats, rows: Integers) -> SampleSums:
         """Return the sums for a quantile of calls. Its interval is as wide as if all calls of a unit were equal."""
         if not len(rows):
             return SampleSums()
-        sizes = cells.sizes.astype(np.int64)
-        calls = readings.take(expand_ranges(cells.values.astype(np.int64), sizes))
         weights = self.weights.take(cells.unit) / (counts.take(cells.unit) if self.metric.shares_unit_weight else 1)
-        call_weights = weights[0] if weights.min() == weights.max() else np.repeat(weights, sizes)
+        call_weights = weights[0] if weights.min() == weights.max() else np.repeat(weights, cells.sizes)
 
         unit_weights = self.weights[rows] * (1 if self.metric.shares_unit_weight else counts[rows])
         values = RatioSums.of(np.zeros(len(rows)), None, unit_weights)
