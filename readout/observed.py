@@ -610,8 +610,6 @@ class ObservedRelease:
     share_metrics: Sequence[str] = ()
     """The metrics of the kind `mean` whose values are shares."""
     plan: ObservedPlan | None = None
-    has_equal_budget: bool = False
-    """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
     refreshed_at: datetime | None = None
     """For a stored comparison: when its signals, steps, rollbacks and last hour were read again."""
     is_outdated: bool = False

@@ -68,16 +68,12 @@ class ErrorBudget:
     tuned_to: int
     has_planned_end: bool = False
     """Whether the test gets a final analysis."""
-    is_equal: bool = False
-    """Whether all metrics share 4% equally, as in version 0.1.0."""
 
     def metric(self, role: Role) -> ConfidenceLevel:
         """Return the confidence level for a metric with this role.
 
         The primary metric gets most of the error budget, so it needs a fifth fewer units than with equal shares.
         """
-        if self.is_equal:
-            return self._divide(0.04, self.metrics)
         if role == "primary":
             return self._divide(0.025)
         return self._divide(0.02, self.metrics - 1)

@@ -28,11 +28,11 @@ from aiokafka.errors import (
     TopicAuthorizationFailedError,
 )
 from aiokafka.structs import OffsetAndMetadata, TopicPartition
+from faust.transport.drivers import aiokafka as driver
 from faust.types import TP, ConsumerMessage, StreamT
 
 from contracts.durations import Instant
 from pipeline.read.background_tasks import explain_refusal
-from pipeline.read.faust_driver import driver
 from runtime.kafka.connection import aiokafka_options
 from runtime.kafka.failover import failover_consumer
 from runtime.kafka.fetch import PartitionFetch, fetch_whole_batches

@@ -47,7 +47,6 @@ class CandidateAssessment:
             metrics=len(self.contract.all_metrics),
             tuned_to=tuned_to(self.contract),
             has_planned_end=observed.planned_end is not None,
-            is_equal=observed.has_equal_budget,
         )
 
     @cached_property

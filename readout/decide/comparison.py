@@ -31,8 +31,6 @@ IntervalFinding = Literal["worse", "open", "as_good", "better"]
 """What an interval shows, from worst to best. `readout.decide.verdicts` decides whether the finding is reliable."""
 
 _CONTRAST_FLOOR: Final = 0.01  # keeps a loss finite when it is divided by the contrast
-# Readouts saved by version 0.2.0 lack the worst-case bounds of quantiles, so their quantiles need this contrast.
-_MIN_CONTRAST_WITHOUT_BOUND: Final = 0.95
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,7 +206,7 @@ class _WorstCaseAnalysis:
             return "better"
 
         is_within_margin = has_margin(self.metric) and self.possible_loss < self.margin.amount
-        return "as_good" if is_within_margin and self._has_enough_contrast else "open"
+        return "as_good" if is_within_margin and self.criteria.contrast >= MIN_CONTRAST else "open"
 
     @property
     def possible_loss(self) -> float:
@@ -242,12 +240,6 @@ class _WorstCaseAnalysis:
 
         best_case = _improvement(self.effect, self.metric, self.margin).high + adverse_bias / self._margin_scale
         return best_case < -self.margin.amount
-
-    @property
-    def _has_enough_contrast(self) -> bool:
-        """Whether the routes that ran differ enough to show that the candidate is as good."""
-        is_unbounded_quantile = self.metric.quantile and not self._undiluted_effect
-        return self.criteria.contrast >= (_MIN_CONTRAST_WITHOUT_BOUND if is_unbounded_quantile else MIN_CONTRAST)
 
     @property
     def _favourable_bias(self) -> float:

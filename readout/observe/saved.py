@@ -186,7 +186,6 @@ class _Format2:
             chosen_later=self.chosen_later,
             sql=self.sql,
             deleted=self.deleted,
-            has_equal_budget=True,
         )
 
     def _holds(self, signal: ObservedSignal) -> bool:

@@ -1,7 +1,6 @@
 """The same events give the same figures: from facts or from events, on time or late, in a readout or in SQL."""
 
 import random
-from dataclasses import replace
 
 import pytest
 from msgspec import to_builtins
@@ -10,7 +9,7 @@ from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.observe.saved import read_saved, text_to_save
 from tests.support.readout.ramp import METRICS, nearly, played
-from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, split
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, split
 
 pytestmark = pytest.mark.slow
 
@@ -104,4 +103,3 @@ def test_a_saved_readout_equals_the_original(tmp_path):
     (tmp_path / "saved.json").write_text(text_to_save(observed))
     saved = read_saved(tmp_path / "saved.json", "route")
     assert to_builtins(readout(saved)) == to_builtins(readout(observed))
-    assert row(readout(replace(saved, has_equal_budget=True))).low < row(readout(saved)).low

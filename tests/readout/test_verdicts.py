@@ -192,14 +192,6 @@ def test_dilution_shrinks_the_margin_but_does_not_prevent_a_gain(
     assert judged(share(0.5), share(0.5 + change), margin=margin, contrast=contrast).verdict == verdict
 
 
-@pytest.mark.parametrize(("contrast", "verdict"), [(0.96, "as_good"), (0.9, "open")])
-def test_a_quantile_from_an_old_saved_readout_without_dilution_bounds_needs_nearly_full_contrast(
-    contrast: float, verdict: Verdict
-) -> None:
-    latency = p95(np.linspace(1, 2, 5_000))
-    assert judged(latency, latency, kind="quantile", quantile=0.95, contrast=contrast).verdict == verdict
-
-
 def test_a_quantile_is_worse_if_every_call_is_slower_however_long_its_tail() -> None:
     fast = p95([0.2 + i / 1000 for i in range(150)])
     slow = p95([1 + i / 200 if i % 10 else 10 * 1.014**i for i in range(150)])

@@ -10,11 +10,11 @@ import pytest
 from aiokafka.consumer.subscription_state import SubscriptionState
 from faust.tables.recovery import Recovery
 from faust.transport import consumer as faust_consumer
+from faust.transport.drivers import aiokafka as driver
 from faust.types import TP
 
 from pipeline.read import consumer
 from pipeline.read.consumer import END_REPORT_INTERVAL_MS, MESSAGE_BYTES, group_fetches, make_app
-from pipeline.read.faust_driver import driver
 from runtime.kafka.fetch import PartitionFetch
 from runtime.settings import Settings
 from tests.support.kafka.batches import batch_of, values
