@@ -1,6 +1,6 @@
 # The image of the `evidence` command: a worker unless told otherwise.
 
-FROM python:3.14.8-slim-bookworm AS build
+FROM python:3.14.8-slim-trixie AS build
 WORKDIR /src
 COPY requirements.txt requirements-build.txt ./
 RUN python -m venv /opt/build \
@@ -28,7 +28,7 @@ COPY unit_metrics unit_metrics
 RUN /opt/build/bin/python -m hatchling build --target wheel --directory /wheels \
     && /opt/evidence/bin/pip install --no-cache-dir --no-deps --no-index /wheels/*.whl
 
-FROM python:3.14.8-slim-bookworm
+FROM python:3.14.8-slim-trixie
 # /lake belongs to the user, and so does a new volume that is mounted there
 RUN groupadd --gid 10001 evidence \
     && useradd --uid 10001 --gid evidence --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin evidence \

@@ -7,6 +7,7 @@ NEWEST_PYTHON ?= 3.15
 BIN := .venv/bin
 # uv installs in a tenth of the time of pip; behind a mirror, name it in UV_DEFAULT_INDEX
 INSTALL := $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python
+INSTALL_ON_NEWEST := $(BIN)/uv pip install --quiet --system-certs --python build/quick-newest --no-deps
 # A process takes whole files, in the order of tests/conftest.py.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 # Four processes on two cores, because many slow tests wait for a broker.
@@ -19,7 +20,7 @@ SHARED_WITH_MUTMUT := coverage pluggy pytest pyyaml rich typing-extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint docs bench broker lock compare release
+.PHONY: help venv demo quick test test-slow newest quick-newest guarantees chaos fmt lint docs bench broker lock compare release
 .PHONY: site mutants properties real-models test-unleash smoke bench-small dist try-dist
 
 help: ## list these recipes
@@ -57,6 +58,13 @@ newest: venv ## install as a user would, without locks or a compiler, on the new
 	$(BUILD_WHEEL) --out-dir build/newest
 	$(BIN)/uv pip install --quiet --system-certs --python build/newest --only-binary :all: "$$(echo build/newest/*.whl)[demo]"
 	build/newest/bin/evidence demo --events 2000 --home build/newest/demo
+
+quick-newest: venv ## the tests of `make test` on the newest supported Python, with all locked packages but flagd's provider
+	$(BIN)/uv venv --quiet --clear --python $(NEWEST_PYTHON) build/quick-newest
+	printf 'cachebox\nopenfeature-provider-flagd\n' > build/quick-newest/excluded.txt
+	$(INSTALL_ON_NEWEST) --require-hashes --requirement requirements-dev.txt --excludes build/quick-newest/excluded.txt
+	$(INSTALL_ON_NEWEST) --no-build-isolation --editable . --editable client
+	HYPOTHESIS_PROFILE=ci build/quick-newest/bin/pytest -n 2 $(BY_FILE) --quiet -m "not slow"
 
 guarantees: venv ## run the tests that tests/README.md names
 	CI=true CHAOS_MINUTES=1 $(BIN)/pytest $(IN_PARALLEL) $$(sed -nE 's/.*\[`(\w+)`\]\((.+)\).*/tests\/\2::\1/p' tests/README.md)

@@ -31,7 +31,7 @@ x-environment: &environment
 
 services:
   kafka:
-    image: apache/kafka:4.1.1
+    image: apache/kafka:4.4.0
     environment:
       CLUSTER_ID: ZXZpZGVuY2UtY29tcG9zZQ
       KAFKA_NODE_ID: "1"
@@ -225,7 +225,7 @@ services:
         condition: service_started
 
   prometheus:
-    image: prom/prometheus:v3.5.0
+    image: prom/prometheus:v3.17.0
     profiles: [monitoring]
     ports:
       - host_ip: 127.0.0.1
@@ -237,7 +237,7 @@ services:
     restart: unless-stopped
 
   alertmanager:
-    image: prom/alertmanager:v0.28.1
+    image: prom/alertmanager:v0.35.1
     profiles: [monitoring]
     ports:
       - host_ip: 127.0.0.1
@@ -248,7 +248,7 @@ services:
     restart: unless-stopped
 
   grafana:
-    image: grafana/grafana:12.1.1
+    image: grafana/grafana:13.2.3
     profiles: [monitoring]
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"

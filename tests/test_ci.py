@@ -168,7 +168,7 @@ def test_a_commit_leaves_out_only_the_nightly_work(commands_of: Callable[..., se
 @pytest.mark.parametrize(
     ("part", "commands"),
     [
-        (Part.QUICK, {"make test", "make newest", "make site"}),
+        (Part.QUICK, {"make test", "make newest", "make quick-newest", "make site"}),
         (Part.COMPUTE, {"make test-slow PART=compute"}),
         (Part.BROKERS, {FETCH_KAFKA, "make test-slow PART=brokers", "make bench-small"}),
     ],

@@ -16,7 +16,7 @@ jobs:
       - uses: actions/checkout@v7.0.1
       - uses: ./.github/actions/tools
       - run: make try-dist VERSION="${GITHUB_REF_NAME#v}"
-      - uses: actions/upload-artifact@v7.0.0
+      - uses: actions/upload-artifact@v7.0.2
         with:
           name: packages
           path: dist

@@ -14,7 +14,7 @@ jobs:
       - uses: ./.github/actions/tools
       - run: make chaos
       - if: failure()
-        uses: actions/upload-artifact@v7.0.0
+        uses: actions/upload-artifact@v7.0.2
         with:
           name: chaos
           path: build/chaos
@@ -43,7 +43,7 @@ jobs:
       TEST_UNLEASH_TOKEN: "*:*.in-the-tests-only"
     services:
       postgres:
-        image: postgres:15
+        image: postgres:18
         env:
           POSTGRES_PASSWORD: in-the-tests-only
       unleash:
@@ -71,7 +71,7 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install --yes prometheus prometheus-alertmanager
       - run: make lock
       - run: .ci/run all
-      - uses: actions/upload-artifact@v7.0.0
+      - uses: actions/upload-artifact@v7.0.2
         with:
           name: tested-locks
           path: requirements*.txt

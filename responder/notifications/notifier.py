@@ -222,7 +222,7 @@ def _adapt_apprise() -> None:
     urllib3, and other protocols from `ssl`. Most load only certifi's list of public authorities. `truststore` is no
     substitute: it keeps the strict checks, and would add the system's authorities to EVIDENCE_KAFKA_SSL_CA too.
     """
-    import certifi  # noqa: PLC0415 - both come with Apprise
+    import certifi  # noqa: PLC0415 - an extra
     from urllib3 import connection, util  # noqa: PLC0415
 
     create_default_context = ssl.create_default_context

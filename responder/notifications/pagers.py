@@ -53,7 +53,7 @@ class Opsgenie:
 
     def close(self, alert: str) -> bool:
         """Close the alert by its key. The plugin itself closes only the alerts that its process has opened."""
-        import requests  # noqa: PLC0415 - it comes with Apprise
+        import requests  # noqa: PLC0415 - an extra
 
         try:
             response = requests.post(

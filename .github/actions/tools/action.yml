@@ -8,7 +8,7 @@ runs:
   using: composite
   steps:
     - id: conda
-      uses: mamba-org/setup-micromamba@v3.0.0
+      uses: mamba-org/setup-micromamba@v3.2.1
       with:
         environment-name: tools
         create-args: --channel conda-forge python=3.14 openjdk=25 nodejs=26 ${{ inputs.programs }}

@@ -6,8 +6,8 @@
   <artifactId>kafka-for-tests</artifactId>
   <version>1</version>
   <properties>
-    <kafka.version>4.1.1</kafka.version>
-    <log4j.version>2.25.1</log4j.version>
+    <kafka.version>4.4.0</kafka.version>
+    <log4j.version>2.26.1</log4j.version>
   </properties>
   <dependencies>
     <dependency>
