@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import suppress
 from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Final
@@ -11,19 +12,24 @@ import typer
 from cli.console import JsonOption, print_result, print_table
 from cli.progress import delayed_progress
 from contracts.durations import DAY, format_duration
-from contracts.errors import LakeError, SettingsError, UnknownFlag
+from contracts.errors import SettingsError, UnknownFlag
 from contracts.flags import Contract, load_contract
 from contracts.metrics.intervals import SummaryStats
 from contracts.metrics.margins import Margin
 from contracts.text.formatting import amount, count_of, duration, in_unit, share
 from pipeline.flag_files.directory import read_flag_files
+from runtime.clock import Clock
 from runtime.settings import load
+from sinks.committing.lineage import LAKE_FILE
+from sinks.storage import open_storage
 from sinks.storage.paths import exists
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from readout.decide.plan import Bottleneck, PlannedMetric, PlanningInputs, SampleSizePlan
+    from readout.observed import ObservedRelease
+    from unit_metrics.tasks.engine import OpenEngine
 
 _NUMBER: Final = r"[0-9]{1,12}(?:\.[0-9]{1,12})?"
 _PER_CENT: Final = re.compile(rf"({_NUMBER}) ?%")
@@ -66,7 +72,7 @@ def plan(
     if not figures.summaries:
         raise SettingsError(
             f"the lake has no figures of {flag} yet; give control's value, such as --baseline 64%, "
-            "or let control run under the flag first"
+            "or first record your service's requests"
         )
     result = compute_plan(contract, figures, change)
     if change and not any(metric.change == change and metric.control is not None for metric in result.metrics):
@@ -79,33 +85,49 @@ def plan(
 
 
 def _load_flag(flag: str) -> tuple[Contract, PlanningInputs]:
-    """Return the flag's contract, from its file or else from the lake, and the test's statistics so far."""
+    """Return the flag's contract, from its file or else from the lake, and the best figures that the lake has.
+
+    Those are the test's so far, or else control's before it, or else those of the requests without a variation.
+    """
+    from operations.first_test import rehearse_unassigned  # noqa: PLC0415 - loads DuckDB
     from readout.decide.plan import PlanningInputs, planning_inputs  # noqa: PLC0415
-    from readout.observe.lake import observe  # noqa: PLC0415 - loads DuckDB
     from readout.observe.rehearsal import rehearse  # noqa: PLC0415
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     settings = load()
     files = read_flag_files(settings.flags).usable_contracts() if exists(settings.flags) else ()
-    contract = next((contract for contract in files if contract.flag_key == flag), None)
-    try:
-        with delayed_progress() as progress:
-            engine = engine_for(settings.dask_scheduler)
-            observed = observe(settings.lake, flag, datetime.now(UTC), open_engine=engine, progress=progress)
-    except (LakeError, UnknownFlag) as error:
-        if not isinstance(error, UnknownFlag) and not isinstance(error.__cause__, FileNotFoundError):
-            raise
-        if contract is None:
-            raise UnknownFlag(
-                f"neither {settings.flags} nor the lake has the flag {flag}; see EVIDENCE_FLAGS and EVIDENCE_LAKE"
-            ) from None
-        return contract, PlanningInputs({}, {}, None)
-    text = observed.plan.text if observed.plan else observed.contract
-    contract = contract or load_contract(text, f"{flag}.yaml")
-    figures = planning_inputs(observed)
-    if not figures.summaries and not any(figures.units.values()) and contract.control and contract.all_metrics:
-        figures = rehearse(settings.lake, contract, engine) or figures
-    return contract, figures
+    from_file = next((contract for contract in files if contract.flag_key == flag), None)
+    has_lake = open_storage(settings.lake).exists(LAKE_FILE)
+    engine = engine_for(settings.dask_scheduler)
+    observed = _observe(settings.lake, flag, engine) if has_lake else None
+
+    if from_file:
+        contract = from_file
+    elif observed:
+        contract = load_contract(observed.plan.text if observed.plan else observed.contract, f"{flag}.yaml")
+    else:
+        raise UnknownFlag(
+            f"neither {settings.flags} nor the lake has the flag {flag}; see EVIDENCE_FLAGS and EVIDENCE_LAKE"
+        )
+
+    figures = planning_inputs(observed) if observed else PlanningInputs({}, {}, None)
+    has_begun = figures.summaries or any(figures.units.values())
+    if has_begun or not (has_lake and contract.control and contract.all_metrics):
+        return contract, figures
+
+    rehearsed = rehearse(settings.lake, contract, engine) if observed else None
+    if rehearsed is None and from_file:
+        rehearsed = rehearse_unassigned(settings, contract, Clock().now())
+    return contract, rehearsed or figures
+
+
+def _observe(lake: str, flag: str, engine: OpenEngine) -> ObservedRelease | None:
+    """Return the statistics of the flag's newest experiment; None if no worker has read the flag's file."""
+    from readout.observe.lake import observe  # noqa: PLC0415 - loads DuckDB
+
+    with suppress(UnknownFlag), delayed_progress() as progress:
+        return observe(lake, flag, datetime.now(UTC), open_engine=engine, progress=progress)
+    return None
 
 
 def _parse_change(text: str) -> Margin:
@@ -200,7 +222,8 @@ def _describe_inputs(result: SampleSizePlan, figures: PlanningInputs) -> list[st
     split = join_names(f"{share(part)} {name}" for name, part in result.shares.items())
     lines = [f"The test's split is taken to be {split}."]
     if figures.rehearsed_days is not None:
-        lines.append(f"The figures are from the last {duration(figures.rehearsed_days * DAY)} of control's traffic.")
+        days = duration(figures.rehearsed_days * DAY)
+        lines.append(f"The figures are from the last {days} of {figures.rehearsed_on}.")
     if figures.with_history:
         lines.append(
             f"The units' history (CUPED) has lowered the figures for {join_names(map(plain, figures.with_history))}."

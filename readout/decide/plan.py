@@ -63,7 +63,8 @@ class PlanningInputs:
     with_history: Sequence[str] = ()
     """The metrics whose variance is that after CUPED."""
     rehearsed_days: float | None = None
-    """If the statistics are from before the test: the days of control's traffic that they cover."""
+    """If the statistics are from before the test: the days of traffic that they cover."""
+    rehearsed_on: str = "control's traffic"
 
 
 @dataclass(frozen=True, slots=True)

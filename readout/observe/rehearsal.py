@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from contracts.durations import DAY, Instant
+from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract
 from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.plan import PlanningInputs, ValuesPerUnit
@@ -25,11 +25,16 @@ from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import read_experiment
 
 
+def length_of_rehearsal(contract: Contract) -> Duration:
+    """Return the longest time that stands in for the test. The units' history precedes it."""
+    return ARRIVAL_RATE_WINDOW + contract.window.minimum
+
+
 def rehearse(lake: str | Path, contract: Contract, open_engine: OpenEngine) -> PlanningInputs | None:
     """Return the figures of control's latest calls under a flag file's metrics; None if it has had no calls."""
 
     def read(reader: SnapshotReader, history: ExperimentHistory) -> PlanningInputs | None:
-        length = ARRIVAL_RATE_WINDOW + contract.window.minimum
+        length = length_of_rehearsal(contract)
         recent = TimeSpan(reader.flag.snapshot.time_limits[1] - length - contract.history_us, ALL_TIME.until)
         with reader.reopen(TimeSelection([recent])) as days:
             history = ExperimentHistory.read(days, history.calendar, history.contract, recent)
