@@ -263,13 +263,16 @@ def _name_window(contract: Contract) -> str:
 
 
 def _check_fact_window(contract: Contract) -> Iterator[RuleViolation]:
-    """Name each metric that has another value in facts than in readouts."""
+    """Name the metrics that have another value in facts than in readouts, in one note."""
     whole_windows = {metric.name: metric.window_us for metric in contract.plain_metrics}
-    for metric in contract.fact_metrics:
-        if metric.window_us < whole_windows[metric.name]:
-            lengths = f"{format_duration(metric.window_us)} of its {format_duration(whole_windows[metric.name])}"
-            problem = f"a fact holds only {lengths} (factWindow); the views units_… and comparison_… have all of it"
-            yield "fact-window", ("experiment", "metrics", metric.name), problem
+    cut_short = [metric.name for metric in contract.fact_metrics if metric.window_us < whole_windows[metric.name]]
+    if cut_short:
+        names = ", ".join(f"{name} ({format_duration(whole_windows[name])})" for name in cut_short)
+        problem = (
+            f"facts hold only the first {format_duration(contract.window_us)} of {names}; "
+            "readouts and unit_metrics have the whole windows"
+        )
+        yield "fact-window", ("experiment", "factWindow"), problem
 
 
 def _check_window(contract: Contract) -> Iterator[RuleViolation]:

@@ -37,7 +37,8 @@ _STOP_MEMORY: Final = 15 * DAY
 _BURST_STOPS: Final = 3
 """Traffic that has stopped at once this many times comes in bursts. A daily closing time counts once.
 
-After an hour without a gap, so do stops in the same hour: they may have been one outage that came and went.
+Stops within an hour count once too, if an hour of steady traffic preceded them. They may have been one
+outage that came and went.
 """
 
 

@@ -1,4 +1,4 @@
-"""Leaves out failures whose answered peers are still running. Pure.
+"""Counts a quick failure only once successful requests of the same age have had time to finish. Pure.
 
 An agent answers in five minutes, and 3.5% of its requests fail at once. A request is published when it ends, so all
 known requests of the last five minutes have failed. Those failures count once they are five minutes old. They count at

@@ -63,5 +63,5 @@ def test_the_readout_the_export_and_the_unit_command_have_the_whole_window(play)
 def test_the_check_names_a_metric_that_facts_cut_short(play):
     notes = [note for rule, *note in find_violations(play.contract(), BEGIN.date()) if rule == "fact-window"]
     [(path, text)] = notes
-    assert "revenue" in path
-    assert "only 1d of its 3d" in text
+    assert path == ("experiment", "factWindow")
+    assert "only the first 1d of revenue (3d)" in text

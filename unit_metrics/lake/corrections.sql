@@ -4,7 +4,7 @@ if(contains(event_id, '~'), regexp_replace(event_id, {{ CONTENT_SUFFIX | literal
 
 -- The rows of a relation that count after corrections, which get the `copy` and `event_time` of their originals.
 -- kernel/corrections.py explains the rule and its terms. `flag` and `entries` give a row's flag key and list of values.
--- `reused_at` is NULL, except in a correction of a later use of an ID, where it is the time of that use.
+-- If a row corrects an event that has reused an ID, `reused_at` is the time of that event. Otherwise it is NULL.
 CREATE MACRO source.corrected(relation, flag, entries, max_gap := {{ NEVER }}) AS TABLE
 WITH with_subject AS NOT MATERIALIZED (
     SELECT
