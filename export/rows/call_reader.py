@@ -3,6 +3,8 @@
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +28,7 @@ from export.rows.shares import Shares
 from export.rows.unassigned import UnitAliases, with_exposure_columns
 from export.specs import EVENTS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_in_sorted, to_microseconds
+from sinks.formats.parquet import ROW_GROUP_ROWS, coalesce_tables
 from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set
 from unit_metrics.kernel.bills import pack_tokens
 from unit_metrics.kernel.call_outcomes import OutcomePreference, durations, read_outcome_columns
@@ -48,6 +51,7 @@ _READ: Final = [
     *("kind", "event", "event_time", "values", "listed_calls", "fallback_used", "failed", "cancelled", "offset"),
 ]
 _REPEATED: Final = ["flag_key", "variation", "kind", "event", "contract_version", *ROUTE_COLUMNS]
+_MAX_COMBINED_BYTES: Final = 4 * 2**20
 _UNASSIGNED: Final = 0
 """The variation of a request without one."""
 
@@ -83,24 +87,30 @@ class CallReader:
         aliases = self._find_aliases([*hours, *others])
         convert = partial(self._convert, aliases)
         units = [np.empty(0, np.int64)]
-        for hour in hours:
-            for piece in map(convert, self._read_rows(hour, _READ)):
-                units += [piece.attempts.unit, piece.outcomes.unit]
-                yield piece
+        for piece in map(convert, self._read_hours(hours, _READ)):
+            units += [piece.attempts.unit, piece.outcomes.unit]
+            yield piece
 
         active = np.unique(np.concatenate(units)) if others else units[0]
         if not len(active):
             return
         active = np.union1d(active, aliases.anonymous[np.isin(aliases.named, active)])
-        for hour in others:
-            yield from map(convert, self._read_rows(hour, _READ, active))
+        yield from map(convert, self._read_hours(others, _READ, active))
 
     def _find_aliases(self, hours: Iterable[int]) -> UnitAliases:
         flagless = self.rules[NO_FLAG]
         may_have_any = flagless.has_bills and UNASSIGNED_EVENT in flagless.sources
         columns = ["flag_key", "event", "unit_id", "user_request_id"]
-        pieces = (rows for hour in hours if may_have_any for rows in self._read_rows(hour, columns))
-        return UnitAliases.of(pieces, flagless.sources)
+        return UnitAliases.of(self._read_hours(hours if may_have_any else (), columns), flagless.sources)
+
+    def _read_hours(
+        self, hours: Iterable[int], columns: list[str], units: Integers | None = None
+    ) -> Iterator[pa.Table]:
+        """Like `_read_rows`, but combine small hours, since converting a table takes milliseconds at any size."""
+        pieces = (rows for hour in hours for rows in self._read_rows(hour, columns, units))
+        for _, of_one_schema in groupby(pieces, attrgetter("schema")):
+            for rows in coalesce_tables(of_one_schema, ROW_GROUP_ROWS, _MAX_COMBINED_BYTES):
+                yield rows.combine_chunks()
 
     def _read_rows(self, hour: int, columns: list[str], units: Integers | None = None) -> Iterator[pa.Table]:
         """Yield an hour's events, a row group at a time; only those of some sorted `units`, if given."""
@@ -118,7 +128,7 @@ class CallReader:
                     rows = file.read_row_group(group, columns, use_threads=False)
                     for name in {*columns}.difference(rows.column_names):  # as in the files of version 0.14.0
                         rows = rows.append_column(name, pa.nulls(len(rows), EVENTS.columns[name]))
-                    yield (rows if is_kept.all() else rows.filter(is_kept)).combine_chunks()
+                    yield rows if is_kept.all() else rows.filter(is_kept)
         except (OSError, pa.ArrowInvalid) as error:
             raise UnreadableHour(hour) from error
 
