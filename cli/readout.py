@@ -79,7 +79,7 @@ def _read_lake(flag: str, experiment: str | None, max_age: Duration) -> Observed
     from operations.readout_jobs.reuse import find_comparison  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415
     from readout.observe.refresh import refresh_present  # noqa: PLC0415
-    from runtime.allocator import retain_freed_memory  # noqa: PLC0415
+    from sinks.allocator import retain_freed_memory  # noqa: PLC0415
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     retain_freed_memory()

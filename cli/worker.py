@@ -8,9 +8,9 @@ import typer
 from cli.console import progress_bar
 from contracts.errors import SettingsError
 from pipeline.worker import Worker
-from runtime.allocator import retain_freed_memory
 from runtime.logs import configure
 from runtime.settings import load
+from sinks.allocator import retain_freed_memory
 
 
 def worker(

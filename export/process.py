@@ -20,9 +20,9 @@ from export.export import TableExport
 from export.lake_state import read_erasure
 from operations.readout_jobs.freshness import last_deletion
 from operations.readout_jobs.isolation.processes import ReadoutProcesses
-from runtime.allocator import releasing_memory
 from runtime.settings import Settings
 from signals.failures import Failures
+from sinks.allocator import releasing_memory
 from sinks.committing.lineage import newest_manifests
 
 log = logging.getLogger(__name__)

@@ -22,7 +22,7 @@ from contracts.durations import HOUR, MINUTE
 from contracts.flags import Contract
 from contracts.wire.columns import EVENT, TIMESTAMP
 from pipeline.write.partition_buffer import PartitionBuffer
-from runtime.allocator import retain_freed_memory
+from sinks.allocator import retain_freed_memory
 from sinks.committing.lineage import open_lake
 from sinks.committing.manifest import Manifest
 from sinks.formats.segments import with_unit_hashes

@@ -19,9 +19,9 @@ from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
 from contracts.times import format_time, parse_time_or_age, to_datetime
 from operations.live_facts import create_live_facts
-from runtime.allocator import retain_freed_memory
 from runtime.clock import Clock
 from runtime.settings import Settings, load
+from sinks.allocator import retain_freed_memory
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.read_only import check_read_only, lock_settings
 from unit_metrics.lake.retries import CompactionRetries

@@ -20,7 +20,6 @@ from contracts.times import parse_time_or_age
 from operations.incidents import IncidentReader
 from pipeline.flag_files.directory import read_flag_files
 from pipeline.flag_files.in_use import with_steps
-from runtime.allocator import retain_freed_memory
 from runtime.clock import Clock
 from runtime.settings import load
 from signals.backtest import backtest as backtested
@@ -31,6 +30,7 @@ from signals.incidents import Incident, find_by_prefix
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import Acknowledgement, SignalStore
+from sinks.allocator import retain_freed_memory
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 from sinks.storage.paths import is_dir

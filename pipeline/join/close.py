@@ -40,7 +40,7 @@ from pipeline.join.parts import ClosePart, free_memory, split_into_parts
 from pipeline.join.selection import select_events
 from pipeline.join.steps import STEP_COLUMNS
 from pipeline.join.stored_values import values_without_ignored_text
-from runtime.allocator import releasing_memory
+from sinks.allocator import releasing_memory
 from sinks.committing.manifest import Horizon
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, build_table, to_microseconds
 from sinks.formats.positions import ORIGIN_COLUMNS, with_positions

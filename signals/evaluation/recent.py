@@ -14,6 +14,7 @@ from signals.evaluation.new_events import SEGMENTS_SOURCE, UNIT_EVENTS_SOURCE, E
 from signals.evaluation.stored_texts import with_stored_texts
 from signals.rules.detector import Detector, OutageDetector, columns_of_all
 from signals.unit_values.observations import EventArrays, concatenate
+from sinks.allocator import releasing_memory
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
@@ -58,7 +59,8 @@ class _RuleBuffer:
 
     def sizes(self) -> Integers:
         """Return the number of events of each variation. Events without a flag count for the least sampled ones."""
-        without_flag, *sizes = np.bincount(self.combine().variation - ANY_VARIATION, minlength=len(self.factors) + 1)
+        variations = np.concatenate([part.variation for part in self.parts])
+        without_flag, *sizes = np.bincount(variations - ANY_VARIATION, minlength=len(self.factors) + 1)
         return np.asarray(sizes + without_flag * (self.factors == self.factors.min()))
 
     def sample(self, observations: EventArrays) -> EventArrays:
@@ -67,6 +69,11 @@ class _RuleBuffer:
             return observations
         factors = np.append(self.factors, self.factors.min())[observations.variation]
         return observations.at(is_sampled(observations.unit, factors, self.partitions))
+
+    def sample_again(self) -> None:
+        """Apply higher factors. It replaces one part at a time, since a copy of all would double the memory."""
+        for number, part in enumerate(self.parts):
+            self.parts[number] = self.sample(part)
 
     def drop_before(self, time: Instant) -> None:
         """Drop old events only once they exceed 10% of the buffer, because dropping copies the remaining events."""
@@ -218,7 +225,10 @@ class RecentEvents:
     def _load_history(self, manifests: Sequence[Manifest], since: Instant, rows: int) -> None:
         """Continue the loads, the smallest first, until this many rows are read."""
         for load in sorted(self._loads, key=lambda load: load.size_class):
-            reader = self._read_new(manifests, load.detectors, since, load.positions, rows)
+            with releasing_memory():
+                reader = self._read_new(manifests, load.detectors, since, load.positions, rows)
+                for detector in load.detectors:
+                    self._buffers[detector].combine()
             rows = reader.history_rows
             load.positions = reader.positions
             if all(manifest.partition in load.positions for manifest in manifests):
@@ -283,12 +293,12 @@ class RecentEvents:
             # Sampling cannot drop the remaining events, such as severe issues.
             if largest.one_in >= UNIT_HASH_COUNT >> _LOW_BITS:
                 return
-            largest.parts = [detector.shrink(largest.combine(), now)]
+            largest.parts = detector.shrink(largest.parts, now)
             if len(largest) > count * 3 / 4:
                 sizes = largest.sizes()
                 is_halved = sizes >= sizes.max() / 2 if detector.samples_by_variation else True
                 largest.factors = np.where(is_halved, 2 * largest.factors, largest.factors)
-            largest.parts = [largest.sample(largest.combine())]
+            largest.sample_again()
 
     def _is_sparse(self, detector: Detector[Any]) -> bool:
         """Return whether a rule's sample of units uses so little memory that its sampling rate can be raised again."""

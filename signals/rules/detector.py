@@ -25,7 +25,7 @@ from signals.statistics.closures import Closures
 from signals.statistics.usual import RouteHistory
 from signals.statistics.windows import STEP
 from signals.statistics.young_failures import without_young_failures
-from signals.unit_values.observations import EventArrays, Observations
+from signals.unit_values.observations import EventArrays, Observations, concatenate
 from signals.unit_values.observing import BASIC_COLUMNS
 from signals.unit_values.requests import REQUEST_COLUMNS, observe_calls, requests_sql, requests_under_way
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
@@ -284,9 +284,9 @@ class Detector[Rule: RollbackRule](ABC):
         """Whether the rule observes events without a flag."""
         return self.reads_tables
 
-    def shrink(self, observations: Observations, now: Instant) -> Observations:  # noqa: ARG002
+    def shrink(self, parts: list[Observations], now: Instant) -> list[Observations]:  # noqa: ARG002
         """Drop the least important observations. Called when there are too many to keep in memory."""
-        return observations
+        return parts
 
     def restart_times(self, time_range: TimeRange) -> Integers:
         """Return for each variation the time before which its harm no longer counts, in µs."""
@@ -403,8 +403,8 @@ class OutageDetector[Rule: RollbackRule](Detector[Rule]):
     def outcomes_key(self) -> object:
         return self.contract, self.call_event
 
-    def shrink(self, observations: CallEvents, now: Instant) -> CallEvents:  # noqa: ARG002
-        return observations.without_foreign_bills()
+    def shrink(self, parts: list[CallEvents], now: Instant) -> list[CallEvents]:  # noqa: ARG002
+        return [concatenate(parts).without_foreign_bills()]
 
     def observe(self, events: pa.Table) -> CallEvents:
         return observe_calls(self.contract, events, self.call_event)

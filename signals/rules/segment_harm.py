@@ -26,7 +26,7 @@ from signals.rules.detector import ChartScale, RuleSeries, SignalNumbers, TimeRa
 from signals.signal import Signal
 from signals.statistics.cohorts import NO_MARGIN, ComparisonSample
 from signals.statistics.rollbacks import find_restarts, is_abandoned
-from signals.unit_values.observations import ALWAYS_SAMPLED_UNIT, UNTESTED, EventArrays
+from signals.unit_values.observations import ALWAYS_SAMPLED_UNIT, UNTESTED, EventArrays, concatenate
 from signals.unit_values.timeline import MetricTimeline, TimelineEntries
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_lookup
 
@@ -81,13 +81,14 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
         labels[DictionaryColumn.encode(events["contract_version"]).where(self.other_tests.__contains__)] = UNTESTED
         return labels
 
-    def shrink(self, observations: EventArrays, now: Instant) -> EventArrays:
+    def shrink(self, parts: list[EventArrays], now: Instant) -> list[EventArrays]:
         """Drop the units of other segments. If that removes at most half of the events, drop the older days too."""
+        observations = concatenate(parts)
         # Keep all recent events, because the exposure that names their unit's segment may not have arrived yet.
         relevant = observations.at(self._is_watched(observations) | (observations.time >= now - LOOK_INTERVAL))
         if len(relevant) < len(observations) / 2:
-            return relevant
-        return relevant.at(relevant.time >= now - _SHORT_HISTORY - self.wait)
+            return [relevant]
+        return [relevant.at(relevant.time >= now - _SHORT_HISTORY - self.wait)]
 
     def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
         """Yield a series for each candidate in each of the rule's segments that has traffic."""

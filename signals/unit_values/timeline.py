@@ -49,8 +49,8 @@ class MetricTimeline:
         events = self.observations
         by_part = []
         for number, part in enumerate(self.metric.parts):
-            readings = events.at(~events.is_exposure & (events.label == number))
-            readings = deduplicate_readings(readings, self.contract.window.maximum)
+            is_reading = ~events.is_exposure & (events.label == number)
+            readings = deduplicate_readings(events.at(is_reading), self.contract.window.maximum)
             readings = combine_steps(part, events, readings)
             by_part.append(without_step_columns(readings).at(readings.value != IGNORED))
         return by_part

@@ -28,7 +28,7 @@ class Reply(NamedTuple):
 
 def answer_calls(parent: Connection) -> None:
     """Answer calls until the parent closes the connection. Each reply comes with the CPU time so far, in seconds."""
-    from runtime.allocator import releasing_memory, retain_freed_memory  # noqa: PLC0415 - loads Arrow
+    from sinks.allocator import releasing_memory, retain_freed_memory  # noqa: PLC0415 - loads Arrow
 
     retain_freed_memory()
     gc.set_threshold(50_000)  # as for commands: most objects belong to imported modules

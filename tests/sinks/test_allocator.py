@@ -10,7 +10,7 @@ import pytest
 PROGRAM = """
 import resource
 import pyarrow as pa
-from runtime.allocator import retain_freed_memory
+from sinks.allocator import retain_freed_memory
 
 retain_freed_memory()
 assert pa.default_memory_pool().backend_name == "system"
