@@ -29,7 +29,7 @@ def released(name: str) -> list[str]:
 
 
 def test_each_page_of_a_path_leads_to_the_next() -> None:
-    assert [path[0] for path in PATHS] == ["concepts", "analysing", "operating"]
+    assert [path[0] for path in PATHS] == ["concepts", "operating"]
     for path in PATHS:
         for page, following in pairwise(path):
             assert re.search(rf"\nNext: \[.+\]\({following}\.md\)\.\n$", docs(page)), page
