@@ -277,6 +277,19 @@ def test_repeating_each_visit_does_not_narrow_an_interval(tmp_path):
     assert widths(5) == pytest.approx(once, rel=0.15)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("aggregate", ["each", "last"])
+def test_a_unit_may_have_very_many_events_on_one_day(tmp_path, aggregate):
+    play = Play(tmp_path, metrics={"solved": metric("cost", "mean", aggregate, "decrease", "1d")}, guardrailMetrics=[])
+    for number in range(80):
+        unit, variation = f"u{number}", ("control", "candidate")[number % 2]
+        play.expose(0.1, unit, variation)
+        for count in range(1 if number else 601):
+            play.send("outcomes", 0.1 + count * MINUTE, unit, variation, event="done", cost=1 + count)
+    [day] = points(play.read(), "calendar")
+    assert day.control_value == pytest.approx({"each": (39 + 601 * 301) / 640, "last": (39 + 601) / 40}[aggregate])
+
+
 def play_returning(tmp_path, serve, rate, days=8.2, users=500, **fields):
     play = Play(tmp_path, metrics=METRICS, **fields)
     for day, unit, bucket in play.visits(users, 0, days, per_day=1):

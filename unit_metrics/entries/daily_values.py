@@ -5,7 +5,8 @@ on Monday at 15:00, cell 0 is the rest of Monday, cell 1 is Tuesday until 15:00,
 any span of calendar days, and any span of days since entry, consists of whole cells. An entry has only the cells with
 readings, and they depend on nothing but the unit's own rows.
 
-An entry's cells are one binary value. Entries are filtered and sorted in each readout, which is slower with lists.
+Each readout copies all entries several times, so cells are small: 6 bytes each, with values of seven digits. An entry
+has them in one binary value, which is filtered and sorted faster than a list.
 """
 
 from collections.abc import Iterator
@@ -34,7 +35,9 @@ _CELLS: Final = "_cells_"
 _READINGS: Final = "_readings_"
 """The suffixes of a metric's columns. The length of the `daily_window` follows, since a ratio may need another one."""
 
-_CELL: Final = np.dtype([("number", np.uint8), ("size", np.int32), ("value", np.float64)])
+_CELL: Final = np.dtype([("number", np.uint8), ("size", np.uint8), ("value", np.float32)])
+_MAX_SIZE: Final = 255  # more readings continue in further cells with the same number
+_READING: Final = np.dtype(np.float32)
 _ACTIVE_DAY: Final = np.dtype([("days_after_entry", np.uint8), ("is_mixed", np.bool_)])
 
 
@@ -51,7 +54,7 @@ class UnitCells(NamedTuple):
     """The number of readings."""
     values: Floats
     """The aggregate of each cell, but the sum for a mean."""
-    readings: Floats | None
+    readings: npt.NDArray[np.float32] | None
     """All readings, cell after cell, if the metric is a quantile of calls."""
 
     @classmethod
@@ -61,8 +64,8 @@ class UnitCells(NamedTuple):
         day = (group.entered_at // DAY).take(unit) + (numbers + 1 >> 1)
         readings = None
         if _keeps_readings(metric):
-            readings = _view(group.metric_column(metric.name, f"{_READINGS}{window.maximum}"), np.dtype(np.float64))
-        return cls(unit, day, numbers >> 1, cells["size"].astype(np.int64), cells["value"].copy(), readings)
+            readings = _view(group.metric_column(metric.name, f"{_READINGS}{window.maximum}"), _READING)
+        return cls(unit, day, numbers >> 1, cells["size"].astype(np.int64), cells["value"].astype(float), readings)
 
 
 class ActiveDays(NamedTuple):
@@ -98,12 +101,14 @@ def list_cells(
     entered_at = np.repeat(windows.entered_at, counts)
     times = np.maximum(filter_array(windows.events["time"], is_known).take(rows), entered_at)
     numbers = (times // DAY - entered_at // DAY + (times - entered_at) // DAY).astype(np.uint8)
-    starts, cell_counts = _find_runs(numbers, counts)
+    starts, cell_counts = _find_runs(numbers, counts, _MAX_SIZE)
     stops = np.append(starts, len(rows))[1:]
 
     is_mean = metric.aggregate == "mean"
     totals = sum_ranges(values, starts, stops) if is_mean else aggregate_ranges(metric, values, starts, stops)
-    cells = np.rec.fromarrays([numbers[starts], stops - starts, totals], _CELL)
+    with np.errstate(over="ignore"):  # an infinite value gives its span no figure
+        cells = np.rec.fromarrays([numbers[starts], stops - starts, totals], _CELL)
+        values = values.astype(_READING)
     yield f"{_CELLS}{window.maximum}", _pack(cells, cell_counts)
     if _keeps_readings(metric):
         yield f"{_READINGS}{window.maximum}", _pack(values, counts)
@@ -133,20 +138,28 @@ def _keeps_readings(metric: Metric) -> bool:
     return metric.per_call and metric.quantile is not None
 
 
-def _find_runs(numbers: npt.NDArray[np.uint8], counts: npt.NDArray[np.integer]) -> tuple[Integers, Integers]:
-    """Return where each run of equal numbers begins, and how many runs each entry has. Entries have `counts` rows."""
+def _find_runs(
+    numbers: npt.NDArray[np.uint8], counts: npt.NDArray[np.integer], max_size: int | None = None
+) -> tuple[Integers, Integers]:
+    """Return where each run of equal numbers begins, and how many runs each entry has. Entries have `counts` rows.
+
+    A run has at most `max_size` rows.
+    """
     first_rows = np.cumsum(counts) - counts
     is_first = is_run_start(numbers)
     is_first[first_rows[counts > 0]] = True
+    if max_size and counts.max(initial=0) > max_size:
+        rows = np.arange(len(numbers))
+        is_first |= (rows - np.maximum.accumulate(rows * is_first)) % max_size == 0
     starts = np.flatnonzero(is_first)
     return starts, np.diff(starts.searchsorted(first_rows), append=len(starts))
 
 
 def _pack(items: npt.NDArray[Any], counts: npt.NDArray[np.integer]) -> pa.Array:
     """Return a binary column in which each entry has its number of items."""
-    offsets = np.append(0, np.cumsum(counts, dtype=np.int64)) * items.itemsize
+    offsets = (np.append(0, np.cumsum(counts)) * items.itemsize).astype(np.int32)
     buffers = [None, pa.py_buffer(offsets), pa.py_buffer(items.tobytes())]
-    return pa.Array.from_buffers(pa.large_binary(), len(counts), buffers)
+    return pa.Array.from_buffers(pa.binary(), len(counts), buffers)
 
 
 def _unpack(column: pa.Array, item: np.dtype[Any]) -> tuple[npt.NDArray[Any], Integers]:
@@ -160,7 +173,7 @@ def _view(column: pa.Array, item: np.dtype[Any]) -> npt.NDArray[Any]:
     return np.frombuffer(column.buffers()[2][offsets[0] : offsets[-1]] if offsets[-1] else b"", item)
 
 
-def _offsets(column: pa.Array) -> Integers:
+def _offsets(column: pa.Array) -> npt.NDArray[np.int32]:
     if not len(column):
-        return np.zeros(1, np.int64)
-    return np.frombuffer(column.buffers()[1], np.int64, len(column) + 1, 8 * column.offset)
+        return np.zeros(1, np.int32)
+    return np.frombuffer(column.buffers()[1], np.int32, len(column) + 1, 4 * column.offset)

@@ -6,6 +6,7 @@ from functools import reduce
 from typing import NamedTuple, Self
 
 import numpy as np
+import numpy.typing as npt
 
 from contracts.durations import DAY
 from contracts.flags import Metric, RatioMetric
@@ -50,7 +51,7 @@ class _CellsByDay(NamedTuple):
     unit: Integers
     sizes: Integers
     values: Floats
-    readings: Floats | None
+    readings: npt.NDArray[np.float32] | None
 
     @classmethod
     def of(cls, cells: UnitCells, basis: TimeBasis, is_counted: Booleans) -> Self:
@@ -164,7 +165,9 @@ class _SpanSummer:
         values = RatioSums.of(totals, sizes, weights)
         return SampleSums(values.count, values.weight, values=values, distribution=distribution)
 
-    def _sum_calls(self, calls: Floats, cells: _CellsByDay, counts: Floats, rows: Integers) -> SampleSums:
+    def _sum_calls(
+        self, calls: npt.NDArray[np.float32], cells: _CellsByDay, counts: Floats, rows: Integers
+    ) -> SampleSums:
         """Return the sums for a quantile of calls. Its interval is as wide as if all calls of a unit were equal."""
         if not len(rows):
             return SampleSums()
