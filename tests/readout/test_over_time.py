@@ -286,6 +286,7 @@ def test_a_unit_may_have_very_many_events_on_one_day(tmp_path, aggregate):
         play.expose(0.1, unit, variation)
         for count in range(1 if number else 601):
             play.send("outcomes", 0.1 + count * MINUTE, unit, variation, event="done", cost=1 + count)
+    play.expose(1.5, "next day", "control")
     [day] = points(play.read(), "calendar")
     assert day.control_value == pytest.approx({"each": (39 + 601 * 301) / 640, "last": (39 + 601) / 40}[aggregate])
 
