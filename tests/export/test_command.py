@@ -56,7 +56,8 @@ def test_it_prints_the_rows_of_each_table(play, tmp_path, monkeypatch):
         "directory": "out",
         "format": "parquet",
         "rows": {"events_once": 6, "units": 3, "unit_metrics": 4, "results": 2}
-        | {"requests": 3, "model_calls": 3, "facts": 2, "record_problems": 0, "segments": 0},
+        | {"requests": 3, "model_calls": 3, "facts": 2, "record_problems": 0, "segments": 0}
+        | {"results_over_time": 0},
         "complete_through": None,
         "problems": [],
     }
@@ -124,7 +125,7 @@ def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play
 
     done = export(play, *options)
     rows = json.loads(done.stdout)["rows"]
-    assert (done.returncode, len(rows), rows["events_once"], name in rows) == (0, 8, 4, False)
+    assert (done.returncode, len(rows), rows["events_once"], name in rows) == (0, 9, 4, False)
     assert f"skipped the table {name}" in caplog.text
     assert ([*out.glob(f"{name}/**/*")], (out / path).read_text()) == (before, "mine")
 

@@ -76,13 +76,14 @@ def test_a_flag_file_without_metrics_has_its_units(tmp_path):
     of_join = {"requests": 20, "model_calls": 20, "facts": 0, "record_problems": 0}
     assert (
         exported.result.rows
-        == {"events_once": 40, "units": 20, "unit_metrics": 0, "results": 0, "segments": 0} | of_join
+        == {"events_once": 40, "units": 20, "unit_metrics": 0, "results": 0, "segments": 0, "results_over_time": 0}
+        | of_join
     )
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("table_format", ["parquet", "delta"])
-@pytest.mark.parametrize("units", [0, 30])
+@pytest.mark.parametrize("units", [0, 60])
 def test_pandas_polars_and_duckdb_find_the_same_rows_and_columns(tmp_path, table_format, units):
     play = Play(tmp_path / "lake")
     play.traffic(0, 2, units, ran={"attributes": {"plan": "free"}})

@@ -151,9 +151,9 @@ def test_a_finished_experiment_follows_a_much_later_version_of_its_row(tmp_path)
 def test_a_running_experiment_follows_its_signals_and_the_relays_losses(exported):
     storage = exported.play.storage
     write_relay_losses(storage, RelayLosses(ends={0: 5}, sources=frozenset("ab")))
-    assert tables_of(exported.run()) == ["results", "segments", "unit_metrics", "units"]
+    assert tables_of(exported.run()) == ["results", "results_over_time", "segments", "unit_metrics", "units"]
     SignalStore(storage).add(SIGNAL.model_copy(update={"flag_key": "route"}))
-    assert tables_of(exported.run()) == ["results", "segments", "unit_metrics", "units"]
+    assert tables_of(exported.run()) == ["results", "results_over_time", "segments", "unit_metrics", "units"]
     assert (exported.anew().run(), exported.result.problems) == ([], [])
 
 
