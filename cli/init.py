@@ -12,7 +12,8 @@ from cli.console import print_result
 from contracts.errors import ContractError, SettingsError
 from contracts.flag_files.model_names import looks_self_hosted
 from contracts.releases.plan import ReleaseGoal
-from operations.dev.starter import TEST_LENGTH, ComparedPart, Language, SpendingGuardrail, StarterFlag
+from operations.dev.starter import ComparedPart, Language, SpendingGuardrail, StarterFlag
+from operations.new_flag_file import TEST_LENGTH
 
 
 def init(  # noqa: PLR0913 - the options of the command

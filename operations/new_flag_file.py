@@ -2,6 +2,7 @@
 
 import io
 from collections.abc import Mapping
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final
 
@@ -9,6 +10,8 @@ from ruamel.yaml import YAML
 
 from contracts.errors import SettingsError
 from contracts.flags import Contract
+
+TEST_LENGTH: Final = timedelta(weeks=4)
 
 AS_GOOD_MARGIN: Final = 0.03
 """The loss that the goal `as_good` accepts by default: 3 points of a share."""

@@ -7,21 +7,29 @@ from typing import Annotated, Literal
 import typer
 
 from cli.console import print_result, print_safely
+from cli.progress import delayed_progress
 from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk
 from contracts.durations import DAY, format_duration
 from contracts.errors import SettingsError
+from contracts.flags import Contract
+from contracts.releases.commands import command
 from contracts.releases.plan import ReleaseGoal, StepKind
 from contracts.releases.planned_flags import DEFAULT_FINISH_AFTER, PlannedFlag, describe_route
+from contracts.text.formatting import percent
 from operations.new_flag_file import save_flag_file
-from readout.decide.explain.release_steps import command
+from operations.readout_jobs.compute import recent_readout
+from readout.decide.explain import explanation
 from readout.decide.release.ending import routes_to_keep
 from readout.decide.release.retired import describe_removable
+from readout.format import day, join_names
 from readout.observe.release.checks import read_check
 from responder.release.approvals import (
     StepNotPossible,
 )
-from responder.release.next_file import NextRelease, next_flag_file
+from responder.release.next_file import NextRelease, next_flag_file, next_test_file
+from runtime.settings import load
+from sinks.committing.contract_store import ContractStore
 
 PrintOption = Annotated[bool, typer.Option("--print", help="Print the new flag file, and write nothing.")]
 
@@ -41,38 +49,84 @@ def next_release(  # noqa: PLR0913 - the options of the command
     at_deadline: Annotated[
         Literal["keep_control", "expand"] | None, typer.Option(help="What becomes of an undecided candidate.")
     ] = None,
+    winner: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="Without a plan: the variation that stays. Default: what the readout says."),
+    ] = None,
     only_print: PrintOption = False,
 ) -> None:
     """Rewrite the flag file for the next release: the winner is control, and the candidate is a new variation.
 
     The candidate has the winner's route, and the plan stays as it is, apart from what you name.
-    After a release without a test, the last test comes back.
+    After a release without a test, the last test comes back. Without a plan, the next A/B test begins now.
     """
     named = {"modelRoute": candidate, "promptVersion": prompt, "retrievalProfile": retrieval}
     route = {field: value for field, value in named.items() if value}
     if not route:
         raise SettingsError("say what the next candidate runs, with --candidate MODEL, --prompt or --retrieval")
-    desk = open_desk(flag)
-    planned = desk.read()
     local = local_file(flag)
-    if local is None or local.plan is None:
-        raise SettingsError(f"EVIDENCE_FLAGS has no file with a release plan for {flag}; run this where that file is")
+    if local is None:
+        raise SettingsError(f"EVIDENCE_FLAGS has no file for {flag}; run this where that file is")
+    plan = {field: value for field, value in {"goal": goal, "test": test, "atDeadline": at_deadline}.items() if value}
+    request = NextRelease(route, name, key, plan)
+    if local.plan and winner:
+        raise SettingsError("the steps of a release plan decide its winner; leave out --winner")
+
+    file, advice = _next_with_plan(local, request) if local.plan else _next_without_plan(local, request, winner)
+    if only_print:
+        print_result(file.text.rstrip("\n"))
+        return
+    save_flag_file(file, overwrite=True)
+    for line in advice:
+        print_safely(line)
+
+
+def _next_with_plan(local: Contract, request: NextRelease) -> tuple[Contract, list[str]]:
+    """Return the flag file of the next release, and the lines that say what to do with it."""
+    desk = open_desk(local.flag_key)
+    planned = desk.read()
     if local.experiment_key != planned.file.experiment_key:
         problem = f"{local.file} has the release {local.experiment_key}, but workers use {planned.file.experiment_key}"
         raise StepNotPossible(f"{problem}; deploy that file, or restore it")
 
-    plan = {field: value for field, value in {"goal": goal, "test": test, "atDeadline": at_deadline}.items() if value}
     before = PlannedFlag(local, planned.records)
-    after = PlannedFlag(next_flag_file(before, NextRelease(route, name, key, plan)))
-    if only_print:
-        print_result(after.file.text.rstrip("\n"))
-        return
-    save_flag_file(after.file, overwrite=True)
-    audiences = read_check(desk.storage, flag).audiences
-    kept = routes_to_keep(before, audiences)
+    after = PlannedFlag(next_flag_file(before, request))
+    kept = routes_to_keep(before, read_check(desk.storage, local.flag_key).audiences)
     removable = describe_removable(PlannedFlag(after.file, planned.records), kept, session.now())
-    for line in [*_describe_next_release(after), *kept.values(), *removable]:
-        print_safely(line)
+    return after.file, [*_describe_next_release(after), *kept.values(), *removable]
+
+
+def _next_without_plan(local: Contract, request: NextRelease, winner: str | None) -> tuple[Contract, list[str]]:
+    """Like `_next_with_plan`, for a flag file with states."""
+    steps = ContractStore(open_desk(local.flag_key).storage).steps.read(local.flag_key)
+    file = next_test_file(local, winner or _winner_of_readout(local), request, session.now(), steps)
+    candidate = PlannedFlag(file).candidate
+    date = file.experiment.decision_date if file.experiment else None
+    split = ", and ".join(f"{percent(share)} to {name}" for name, share in file.allocation.items())
+    return file, [
+        _describe_new_roles(file),
+        "The A/B test begins now" + (f", and is decided on {day(date)}." if date else "."),
+        *_describe_code_changes(candidate),
+        f"Then deploy the file, add {describe_route(file, candidate)} to the flag, and give {split or 'it users'}.",
+    ]
+
+
+def _winner_of_readout(file: Contract) -> str:
+    """Return the variation that the readout has chosen. Raises StepNotPossible if it has not decided."""
+    settings = load()
+    with delayed_progress() as progress:
+        readout = recent_readout(settings, file.flag_key, session.now(), progress=progress)
+    if readout.experiment_key != file.experiment_key:
+        problem = f"{file.file} has the test {file.experiment_key}, but workers use {readout.experiment_key}"
+        raise StepNotPossible(f"{problem}; deploy that file, or restore it")
+
+    if readout.next_step in {"expand", "make_default"}:
+        return next(name for name, step in readout.next_steps.items() if step == readout.next_step)
+    if readout.next_step in {"keep_control", "roll_back"} and file.control:
+        return file.control
+    names = join_names(filter(None, [file.control, *file.candidates]), "or")
+    problem = f'the readout names no winner, and says "{explanation.headline(readout)}"'
+    raise StepNotPossible(f"{problem}; wait, or say which variation stays with --winner {names}")
 
 
 def freeze(
@@ -98,16 +152,27 @@ def freeze(
 def _describe_next_release(flag: PlannedFlag) -> list[str]:
     file = flag.file
     candidate = describe_route(file, flag.candidate)
-    control = describe_route(file, flag.control)
     is_automatic = flag.plan.stages[0] in flag.plan.automatic
     start = "the release starts by itself." if is_automatic else f"run: {command('advance', file.flag_key)}"
     return [
-        f"Wrote {file.file}: {file.experiment_key} tests {candidate} against the control {control}.",
+        _describe_new_roles(file),
         *_describe_plan(flag),
         f"Add the variation {candidate} to the flag, with a fixed share of 0%.",
-        f"If your code chooses the route by the variation's name, add {flag.candidate} there first.",
-        "If your events have an experimentKey, send only flagKey instead: the old key will be rejected.",
+        *_describe_code_changes(flag.candidate),
         f"Then deploy the file, and {start}",
+    ]
+
+
+def _describe_new_roles(file: Contract) -> str:
+    roles = PlannedFlag(file)
+    candidate, control = (describe_route(file, name) for name in (roles.candidate, roles.control))
+    return f"Wrote {file.file}: {file.experiment_key} tests {candidate} against the control {control}."
+
+
+def _describe_code_changes(candidate: str) -> list[str]:
+    return [
+        f"If your code chooses the route by the variation's name, add {candidate} there first.",
+        "If your events have an experimentKey, send only flagKey instead: the old key will be rejected.",
     ]
 
 

@@ -87,7 +87,9 @@ def changes(
         if (after := new.flags.get(before.flag_key)) is not None:
             differences = [*_compare_fields(before, after, now_us)]
             retires_loser = not before.allocation.keys().isdisjoint(after.flag.retired)
-            has_ended = have_ended.get(before.flag_key, retires_loser) if before.plan else not _is_live(before, now_us)
+            has_ended = have_ended.get(before.flag_key, retires_loser)
+            if not before.plan:
+                has_ended = retires_loser or not _is_live(before, now_us)
             is_next_release = has_ended and before.experiment_key != after.experiment_key
             all_changes += map(_after_release, differences) if is_next_release else differences
     return sorted(

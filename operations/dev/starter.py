@@ -4,7 +4,7 @@ import json
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from string import Template
@@ -17,7 +17,7 @@ from contracts.errors import SettingsError
 from contracts.flag_files.checklist import GROSS_HARM_RULE, UNANSWERED_RULE
 from contracts.flags import Contract, load_contract
 from contracts.releases.plan import ReleaseGoal
-from operations.new_flag_file import AS_GOOD_MARGIN, format_flag_file, quality_rule, save_flag_file
+from operations.new_flag_file import AS_GOOD_MARGIN, TEST_LENGTH, format_flag_file, quality_rule, save_flag_file
 from pipeline.flag_files.directory import read_flag_files
 from sinks.storage.paths import exists
 
@@ -27,8 +27,6 @@ SpendingGuardrail = Literal["cost", "tokens"]
 
 BROKER_PORT: Final = 19_092
 """The default port of `evidence dev`. It differs from Kafka's, so that test events cannot reach a real local broker."""
-
-TEST_LENGTH: Final = timedelta(weeks=4)
 
 _SPENDING_FIELDS: Final[Mapping[SpendingGuardrail, str]] = {"cost": "estimatedCost", "tokens": "outputTokens"}
 

@@ -4,21 +4,26 @@ A variation's name keeps its route, and the roles move: if `v2` has won, it is t
 flag already serves `v2` to everyone, so the file, the flag service and the code can be changed in any order.
 """
 
+import math
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from itertools import count
 from typing import Any, Final
 
 from ruamel.yaml.comments import CommentedMap
 
-from contracts.durations import format_duration
+from contracts.durations import DAY, format_duration, parse_duration
 from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
+from contracts.releases.commands import command
 from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
+from contracts.times import to_datetime
 from contracts.yaml.edits import EditableYaml, add_exclusions, add_retired, append_field, inline, remove_field, unfold
-from operations.new_flag_file import AS_GOOD_MARGIN
+from operations.new_flag_file import AS_GOOD_MARGIN, TEST_LENGTH
 from responder.release.approvals import StepNotPossible
 
 _MAX_INLINE_VARIATIONS: Final = 5
@@ -41,41 +46,118 @@ def next_flag_file(flag: PlannedFlag, request: NextRelease) -> Contract:
     """Return the flag file of the next release, with its comments. Raises StepNotPossible or SettingsError."""
     winner = flag.winner
     if winner is None:
-        fix = "wait until all users have the candidate, or run evidence release stop"
+        fix = f"wait until all users have the candidate, or run {command('stop', flag.file.flag_key)}"
         if not flag.history.steps:
             fix = "edit its candidate in the flag file instead"
         raise StepNotPossible(f"the release {flag.file.experiment_key} has not ended; {fix}")
 
-    file = flag.file
-    loser = flag.control if winner == flag.candidate else flag.candidate
-    name = _new_name(request.name, flag)
+    yaml = _with_next_roles(flag.file, winner, request, flag.records)
+    # The flag keeps its rules for excluded segments, so the next analysis must leave them out too.
+    excluded = [segment for segment in flag.history.split.excluded if segment not in flag.file.exclusions]
+    add_exclusions(yaml.content, excluded)
+
+    changes = _plan_changes(flag, request.plan or {})
+    experiment = yaml.content["experiment"]
+    _change_fields(experiment["release"], changes)
+    _add_margin(experiment, changes, flag.file)
+    return _load(yaml, flag.file)
+
+
+def next_test_file(
+    file: Contract, winner: str, request: NextRelease, now: datetime, earlier: Sequence[Step]
+) -> Contract:
+    """Like `next_flag_file`, for a file with states. Its next A/B test begins now, and is as long as the last.
+
+    `earlier` are the steps of plans that the flag has had. Raises SettingsError.
+    """
+    changes = dict(request.plan or {})
+    length = changes.pop("test", None)
+    if length == "none" or "atDeadline" in changes:
+        fix = "leave them out, or replace states by a line such as release: {canary: 5%, test: 14d}"
+        raise SettingsError(f"--test none and --at-deadline need a release plan; {fix}")
+
+    yaml = _with_next_roles(file, winner, request, earlier)
+    experiment = yaml.content["experiment"]
+    _replace_states(experiment, now)
+    remove_field(experiment, "decisionTime")
+    days = _days_of(length) if length else _last_length(file)
+    if days:
+        _change_fields(experiment, {"decisionDate": now.date() + days})
+    _change_fields(experiment, changes)
+    _add_margin(experiment, changes, file)
+    return _load(yaml, file)
+
+
+def _with_next_roles(file: Contract, winner: str, request: NextRelease, steps: Sequence[Step]) -> EditableYaml:
+    """Return the file with a new key and a new candidate, the winner as control, and the loser retired."""
+    control = file.control
+    candidates = [name for name in file.allocation or file.candidates if name != control]
+    if control is None or len(candidates) != 1:
+        raise SettingsError(f"{file.file} must compare one candidate with control; edit it by hand")
+    [candidate] = candidates
+    if winner not in {control, candidate}:
+        raise SettingsError(f"{winner} is not in the test; give --winner {control} or {candidate}")
+
+    loser = control if winner == candidate else candidate
+    name = _new_name(request.name, candidate, file, steps)
     yaml = EditableYaml(file.text)
     flag_block = yaml.content["flag"]
     experiment = yaml.content["experiment"]
+    allocation = experiment.get("allocation") or CommentedMap()
 
-    for block in (flag_block["variations"], experiment["allocation"]):
+    for block in (flag_block["variations"], allocation):
         for key in [key for key in block if isinstance(key, int)]:
             _rename(block, key, str(key).lower())  # a name such as 2 or true
     _add_variation(flag_block, name, winner, request.route)
     add_retired(flag_block, loser)
     if file.flag.rollback and file.flag.rollback.default_variation == loser:
         flag_block["rollback"]["defaultVariation"] = winner
-    # The flag keeps its rules for excluded segments, so the next analysis must leave them out too.
-    add_exclusions(yaml.content, [segment for segment in flag.history.split.excluded if segment not in file.exclusions])
 
-    experiment["key"] = _new_key(request.experiment_key, flag)
+    experiment["key"] = _new_key(request.experiment_key, file, steps)
     if "control" in experiment:
         experiment["control"] = winner
     elif winner != "control":
         experiment.insert(0, "control", winner)
-    _rename(experiment["allocation"], flag.candidate, name)
-    _rename(experiment["allocation"], flag.control, winner)
-    _change_plan(experiment, _plan_changes(flag, request.plan or {}), file)
+    if allocation:
+        _rename(allocation, candidate, name)
+        _rename(allocation, control, winner)
+    return yaml
+
+
+def _load(yaml: EditableYaml, file: Contract) -> Contract:
     rewritten = load_contract(yaml.text(), file.file, is_new=True)
     for before, after in zip(file.all_metrics, rewritten.all_metrics, strict=True):
         if before != after and before.role != "primary":  # by a YAML anchor
             raise SettingsError(f"{before.name} would inherit the primary metric's new margin; write the margins first")
     return rewritten
+
+
+def _replace_states(experiment: CommentedMap, now: datetime) -> None:
+    """Leave only the state `ab`, from now on. The last entry is reused, because it holds the comments that follow."""
+    start = f"{now:%Y-%m-%dT%H:%M}:00Z"
+    if states := experiment.get("states"):
+        del states[:-1]
+        states[0].update({"state": "ab", "from": start})
+    else:
+        append_field(experiment, "states", [inline({"state": "ab", "from": start})])
+
+
+def _last_length(file: Contract) -> timedelta | None:
+    """Return the planned length of a file's A/B test; None if it has no decision date."""
+    end = file.experiment.decision_date if file.experiment else None
+    start = next((since for state, since in file.states if state == "ab"), None)
+    if end is None:
+        return None
+    if start is None or to_datetime(start).date() >= end:
+        return TEST_LENGTH
+    return end - to_datetime(start).date()
+
+
+def _days_of(length: str) -> timedelta:
+    try:
+        return timedelta(days=math.ceil(parse_duration(length) / DAY))
+    except ValueError:
+        raise SettingsError(f"--test {length} is no duration; write one such as 14d") from None
 
 
 def _plan_changes(flag: PlannedFlag, wanted: Mapping[str, str]) -> dict[str, str]:
@@ -102,17 +184,18 @@ def _plan_changes(flag: PlannedFlag, wanted: Mapping[str, str]) -> dict[str, str
     return changes
 
 
-def _change_plan(experiment: CommentedMap, changes: Mapping[str, str], file: Contract) -> None:
-    """Change fields of the plan. If it then passes a candidate without a gain, a share of successes gets a margin."""
-    plan = experiment["release"]
+def _change_fields(block: CommentedMap, changes: Mapping[str, object]) -> None:
     for field, value in changes.items():
         if value == "none":
-            remove_field(plan, field)
-        elif field in plan:
-            plan[field] = value
+            remove_field(block, field)
+        elif field in block:
+            block[field] = value
         else:
-            append_field(plan, field, value)
+            append_field(block, field, value)
 
+
+def _add_margin(experiment: CommentedMap, changes: Mapping[str, str], file: Contract) -> None:
+    """Give a share of successes a margin, if the changes let a candidate pass without a gain."""
     needs_margin = changes.get("goal") == "as_good" or changes.get("atDeadline") == "expand"
     for metric in file.all_metrics if needs_margin else ():
         is_score = metric.goal == "increase" and metric.kind in {"mean", "proportion"} and not metric.measured_in
@@ -155,19 +238,19 @@ def _read_number(text: str) -> float:
         raise SettingsError("this flag's variations are numbers; give --candidate a number") from None
 
 
-def _new_name(wanted: str | None, flag: PlannedFlag) -> str:
+def _new_name(wanted: str | None, candidate: str, file: Contract, steps: Sequence[Step]) -> str:
     """Return the wanted name, or count on from the last candidate: `v3` follows both `v2` and `candidate`."""
-    used = {*flag.file.variations, *(step.terms.candidate for step in flag.records if step.terms)}
+    used = {*file.variations, *(step.terms.candidate for step in steps if step.terms)}
     if wanted in used:
         raise SettingsError(f"the name {wanted} was used before, and a name keeps its route; choose another --name")
-    return wanted or _count_on(flag.candidate if flag.candidate[-1].isdecimal() else "v2", used)
+    return wanted or _count_on(candidate if candidate[-1].isdecimal() else "v2", used)
 
 
-def _new_key(wanted: str | None, flag: PlannedFlag) -> str:
-    used = {step.experiment_key for step in flag.records}
+def _new_key(wanted: str | None, file: Contract, steps: Sequence[Step]) -> str:
+    used = {file.experiment_key, *(step.experiment_key for step in steps)}
     if wanted and wanted in used:
         raise SettingsError(f"an earlier release had the key {wanted}; choose another --key")
-    return wanted or _count_on(str(flag.file.experiment_key), used)
+    return wanted or _count_on(str(file.experiment_key), used)
 
 
 def _count_on(name: str, used: Collection[str | None]) -> str:

@@ -2,6 +2,7 @@
 
 import json
 import re
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -11,8 +12,9 @@ from contracts.errors import EvidenceError
 from contracts.flags import load_contract
 from contracts.times import to_datetime
 from tests.support.flag_services.splits import FlagdFlag
+from tests.support.importing_user import User, tickets
 from tests.support.pages import docs
-from tests.support.rehearsal import Rehearsal
+from tests.support.rehearsal import PLAN, Rehearsal
 
 pytestmark = pytest.mark.slow
 
@@ -200,3 +202,20 @@ def test_an_edit_of_control_can_be_adopted(release, is_stopped):
     assert "Approve control (forced) as the control" in run(release, "adopt", "--why", "old has ended", "--yes")
     release.respond(1)
     assert not release.process.conductor.problems_of(release.flag.key)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("gain", "options"), [(0.3, []), (0, ["--winner", "candidate"])])
+def test_without_a_plan_the_readout_or_a_person_names_the_winner(tmp_path, monkeypatch, gain, options):
+    user = User(tmp_path)
+    (tmp_path / "flags").mkdir()
+    (tmp_path / "flags" / "test.yaml").write_text(PLAN.format(key="test", plan="").replace("release: {}", ""))
+    user.imports("test.csv", *tickets(1_000, solved=lambda n, x: int(x < 0.5 + gain * (n % 2))), flag="test")
+    monkeypatch.setenv("EVIDENCE_LAKE", user.settings.lake)
+    monkeypatch.setenv("EVIDENCE_FLAGS", str(user.settings.flags))
+    release = SimpleNamespace(flag=SimpleNamespace(key="test"))
+
+    if options:  # an imported test without a winner keeps control, unless a person knows better
+        assert "retired: [candidate]" in run(release, "next", "--candidate", "newer", "--print")
+    assert "tests v3 (newer) against the control candidate" in run(release, "next", "--candidate", "newer", *options)
+    assert "deploy that file" in run(release, "next", "--candidate", "newest")

@@ -1,6 +1,7 @@
 """`evidence release next` changes only the roles in a flag file, and the check of CI passes that edit."""
 
-from datetime import UTC, datetime
+import re
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -10,8 +11,10 @@ from contracts.flag_files.exclusions import AttributeValue
 from contracts.flags import ContractBook, load_contract
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Split
+from contracts.times import to_microseconds
+from operations.dev.starter import StarterFlag
 from responder.release.approvals import new_step
-from responder.release.next_file import NextRelease, next_flag_file
+from responder.release.next_file import NextRelease, next_flag_file, next_test_file
 
 FILE = """\
 # Answers in the help centre
@@ -163,3 +166,51 @@ def test_a_prompt_flag_gets_no_model():
     assert next_flag_file(flag, NextRelease({"promptVersion": "p3"})).variations["v3"].parts == {"prompt_version": "p3"}
     with pytest.raises(EvidenceError, match="use --prompt"):
         next_flag_file(flag, NextRelease({"modelRoute": "p3"}))
+
+
+def starter(tmp_path, **options):
+    return StarterFlag("answer", "gpt-4o", "gpt-4.1", **options).save(tmp_path, NOW)
+
+
+@pytest.mark.parametrize(("winner", "loser"), [("candidate", "control"), ("control", "candidate")])
+def test_a_starter_without_a_plan_gets_its_next_tests(tmp_path, winner, loser):
+    first, later = starter(tmp_path), NOW + timedelta(days=30)
+    second = next_test_file(first, winner, MODEL, later, ())
+    assert (second.control, second.allocation, second.flag.retired) == (winner, {winner: 0.5, "v3": 0.5}, (loser,))
+    assert (second.experiment_key, second.rollback_target) == ("answer_test_2", winner)
+    assert second.states == (("ab", to_microseconds(later)),)
+    assert second.experiment.decision_date == later.date() + timedelta(days=28)
+    assert re.findall("#.*", second.text) == re.findall("#.*", first.text)
+    differences = changes(ContractBook([first]), ContractBook([second]), to_microseconds(later))
+    assert not any(change.restarts or change.effect == "breaking" for change in differences)
+
+    request = NextRelease({"modelRoute": "gpt-6"}, plan={"goal": "as_good", "test": "7d"})
+    third = next_test_file(second, "v3", request, later, ())
+    assert (third.control, third.candidates, third.experiment.goal) == ("v3", ["v4"], "as_good")
+    assert (third.experiment.decision_date, str(third.metric("solved").margin)) == (later.date() + timedelta(7), "0.03")
+
+
+def test_the_states_of_the_last_test_are_replaced():
+    states = (
+        "states:\n    - {state: ab, from: 2026-05-01T00:00:00Z}\n    - {state: decision, from: 2026-06-01T00:00:00Z}"
+    )
+    file = load_contract(FILE.replace("release: {canary: 5%, test: 14d}", states), "answer.yaml")
+    assert next_test_file(file, "v2", MODEL, NOW, ()).states == (("ab", to_microseconds(NOW)),)
+
+
+def test_the_starter_with_a_plan_gets_its_next_release(tmp_path):
+    flag = ended(text=starter(tmp_path, plan={"canary": "5%", "test": "28d"}).text)
+    assert next_flag_file(flag, MODEL).allocation == {"candidate": 0.5, "v3": 0.5}
+
+
+@pytest.mark.parametrize(
+    ("winner", "plan", "problem"),
+    [
+        ("v9", {}, "not in the test"),
+        ("control", {"test": "none"}, "need a release plan"),
+        ("control", {"test": "x"}, "no duration"),
+    ],
+)
+def test_a_wrong_request_without_a_plan_is_refused(tmp_path, winner, plan, problem):
+    with pytest.raises(EvidenceError, match=problem):
+        next_test_file(starter(tmp_path), winner, NextRelease(MODEL.route, plan=plan), NOW, ())
