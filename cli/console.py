@@ -3,6 +3,7 @@
 Results go to stdout, everything else to stderr.
 """
 
+import getpass
 import os
 import signal
 import sys
@@ -185,3 +186,11 @@ def check_arguments() -> None:
 def _fail(error: EvidenceError | str, code: ExitCode) -> None:
     warn(str(error))
     sys.exit(code)
+
+
+def user_name() -> str:
+    """Return the name under which the lake records a person's approvals and acknowledgements."""
+    try:
+        return getpass.getuser()
+    except KeyError, OSError:  # a container's user may have no name
+        return "unknown"

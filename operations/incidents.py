@@ -7,7 +7,7 @@ from contracts.errors import DamagedFile
 from operations.recent_traffic import RecentTraffic
 from signals.incident_status import IncidentStatus
 from signals.incidents import Incident
-from signals.responses import RollbackReader
+from signals.responses import LateRequests, RollbackReader
 from signals.store import SignalStore
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
@@ -29,17 +29,17 @@ class IncidentReader:
             return []
         reviews, rollbacks = self._signals.reviews(), self._rollbacks.read()
         return [
-            IncidentStatus(incident, reviews, rollbacks).with_traffic(partial(self._has_exposure, incident, now), now)
+            IncidentStatus(incident, reviews, rollbacks).with_traffic(partial(self._requests_since, incident, now), now)
             for incident in incidents
         ]
 
-    def _has_exposure(self, incident: Incident, now: Instant, since: Instant) -> bool:
-        """Return whether the incident's variation, or else any candidate, has an exposure from a time on."""
+    def _requests_since(self, incident: Incident, now: Instant, since: Instant) -> LateRequests:
+        """Count the exposures of the incident's variation, or else of all candidates, from a time on."""
         try:
             manifests = newest_manifests(self._storage)
             variations = [incident.variation] if incident.variation else []
             if not variations and (contracts := stored_contracts(self._storage, manifests, incident.flag_key)):
                 variations = [*contracts[-1].candidates]
-            return RecentTraffic(self._storage, manifests, incident.flag_key, now).has_exposure(variations, since)
+            return RecentTraffic(self._storage, manifests, incident.flag_key, now).exposures(variations, since)
         except DamagedFile, FileNotFoundError:  # a damaged lake must not hide the incidents
-            return False
+            return LateRequests(0, since)

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from contracts.durations import HOUR, MINUTE, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents
+from signals.responses import LateRequests
 from sinks.committing.archives import read_closes_backwards, table_files
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
@@ -51,13 +52,15 @@ class RecentTraffic:
         while len(self._sampled) > 1 and self._rows_to_read() > MAX_SAMPLE_ROWS:
             self._sampled.pop()
 
-    def has_exposure(self, variations: Collection[str], since: Instant) -> bool:
-        """Return whether any of the variations has an exposure from an event time on."""
+    def exposures(self, variations: Collection[str], since: Instant) -> LateRequests:
+        """Count the sample's exposures of some variations from an event time on."""
+        times: list[Integers] = [np.empty(0, np.int64)]
         for events in self._read(["kind", "variation"], max(since, self._since)):
             is_exposure = DictionaryColumn.encode(events["kind"]).where("exposure".__eq__)
-            if (is_exposure & DictionaryColumn.encode(events["variation"]).where(variations.__contains__)).any():
-                return True
-        return False
+            is_counted = is_exposure & DictionaryColumn.encode(events["variation"]).where(variations.__contains__)
+            times.append(to_microseconds(events["event_time"])[is_counted])
+        all_times = np.concatenate(times)
+        return LateRequests(len(all_times), int(all_times.min(initial=NEVER)))
 
     def count(self, topic: str, published_after: Instant, recent_offsets: Mapping[int, int]) -> int:
         """Estimate how many events a topic has got since a time, which must be within `SAMPLE_SPAN`.

@@ -13,6 +13,7 @@ from readout.live_result import ProvisionalMetric
 from readout.result import EffectRow
 
 _NEGLIGIBLE_PERCENT: Final = 1e-3
+_ROUNDING_ERROR: Final = 1e-12  # of a sum, as a share of its size
 _MAX_NAMES_IN_SENTENCE: Final = 3
 _MAX_TIME_WITHOUT_YEAR: Final = timedelta(days=180)
 _AGGREGATE_WORDS: Final = {"any": "at least once", "happened": "at least once", "all": "always"}
@@ -174,6 +175,12 @@ def round_significant(value: float) -> float:
 def finite_or_none(value: float | None) -> float | None:
     """Return a rounded number; None for NaN and infinity, which JSON cannot represent."""
     return round_significant(value) if value is not None and math.isfinite(value) else None
+
+
+def round_change(change: float | None, scale: float) -> float | None:
+    """Like `finite_or_none`, for a difference of values of the size `scale`. Equal means may differ by 1e-18."""
+    is_rounding_error = change is not None and abs(change) < _ROUNDING_ERROR * abs(scale)
+    return 0.0 if is_rounding_error else finite_or_none(change)
 
 
 def shortlist(names: Sequence[str]) -> str:

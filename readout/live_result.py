@@ -109,6 +109,8 @@ class RecentActivity(Struct, frozen=True):
     long_step: float | None = None
     long_steps: Sequence[ActivityStep] = []
     """The same requests in steps of `long_step` seconds, if `steps` have too few requests for a chart."""
+    complete_through: datetime | None = None
+    """Later requests may not be in the lake yet; null if no worker has reported."""
 
     @property
     def chart_step(self) -> float:

@@ -418,8 +418,8 @@ class CandidateStats:
     """In an A/B test: how many units of each variation have moved to the other variation."""
     return_days: SamplePair | None = None
     """In an A/B test: on how many days after its first day each unit was active."""
-    unweighted: SamplePair | None = None
-    """The first metric without the weights of periods; None if there is only one period."""
+    without_weights: Mapping[str, SamplePair] = field(default_factory=dict)
+    """The first metric and the guardrails without the weights of periods; empty if there is only one period."""
     doubted_ids: Sequence[DoubtedIds] = ()
     findings: Sequence[SevereFindings] = ()
     """The first element has all severe findings; empty if there are none."""
@@ -552,6 +552,8 @@ class ObservedRelease:
     as_of: datetime
     contract: str
     """The text of the flag file."""
+    file: str | None = None
+    """Its path on the machine that has read it."""
     routes: Mapping[str, Route] = field(default_factory=dict)
     """The routes that were tested. After a cleanup, the flag file no longer has them."""
     untested: Sequence[str] = ()

@@ -149,6 +149,8 @@ class DecisionDetails(Struct, frozen=True):
     stop: str | None
     scoped: str | None = None
     """The flag file's instructions for rolling back a single segment."""
+    file: str | None = None
+    """The path of the flag file, as a worker or an import has read it."""
 
 
 class ReasonRow(Struct, frozen=True):
@@ -517,6 +519,8 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     pipeline_problem: PipelineProblem | None = None
     """Set while the flag is not guarded."""
     variations: Sequence[VariationRow] = ()
+    helper_metrics: Sequence[str] = ()
+    """The metrics that only repeat a deciding metric for a rollback rule, with another window or aggregate."""
     release: ReleaseProgress | None = None
     """Null unless the flag file has a release plan."""
     ended: ReleaseSummary | None = None
@@ -580,7 +584,7 @@ class FullReadout(BaseReadout, frozen=True, kw_only=True):
     values_per: Mapping[str, str] = {}
     """By metric: what its value is per, such as `sum per user`."""
     unweighted: Sequence[MetricRow] = ()
-    """If the split has changed: the first metric over all units alike, as a spreadsheet would compute it."""
+    """If the split has changed: the first metric and the guardrails as plain averages, as in a spreadsheet."""
 
 
 def looks_better(row: EffectRow) -> bool:

@@ -4,12 +4,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Self
 
-import msgspec
-
 from contracts.durations import HOUR, Instant
 from contracts.times import to_microseconds
 from signals.incidents import Incident, is_gap
-from signals.responses import UNDONE, RollbackRecord
+from signals.responses import LateRequests, RollbackEvent, RollbackRecord
 from signals.signal import Signal
 from signals.store import IssueReview
 
@@ -34,6 +32,17 @@ class IncidentStatus:
         return None if any(signal.severity == "severe" for signal in later) else newest
 
     @property
+    def history(self) -> list[RollbackEvent]:
+        """Each stop and relapse, oldest first. Signals that share a rollback have the same events."""
+        records = [self.rollbacks[signal.id] for signal in self.incident.signals if signal.id in self.rollbacks]
+        return sorted({event for record in records for event in record.events}, key=lambda event: event.at)
+
+    @property
+    def changed_at(self) -> Instant:
+        """The time of the last stop or relapse; 0 if there was none."""
+        return max((to_microseconds(event.at) for event in self.history), default=0)
+
+    @property
     def own_reviews(self) -> list[IssueReview]:
         return [self.reviews[signal.id] for signal in self.incident.signals if signal.id in self.reviews]
 
@@ -51,20 +60,13 @@ class IncidentStatus:
         rollback = self.rollback
         return rollback is not None and rollback.has_stopped(signal)
 
-    def with_traffic(self, has_exposure: Callable[[Instant], bool], now: Instant) -> Self:
-        """Count a verified rollback as failed if a signal is open, and the variation has had an exposure since.
-
-        `has_exposure` says whether the lake has one from a time on. Only the last hour counts.
-        """
+    def with_traffic(self, requests_since: Callable[[Instant], LateRequests], now: Instant) -> Self:
+        """Compare its rollback with the last hour's traffic while a signal is open. Later traffic is a restart."""
         rollback = self.rollback
-        is_open = any(signal.is_open(now) for signal in self.incident.signals)
-        if not is_open or rollback is None or rollback.status != "rolled_back":
+        if rollback is None or not any(signal.is_open(now) for signal in self.incident.signals):
             return self
-        if not has_exposure(max(to_microseconds(rollback.status_at), now - HOUR)):
-            return self
-
-        undone = msgspec.structs.replace(rollback, status="still_exposed", detail=f"It was verified, but {UNDONE}.")
-        return replace(self, rollbacks={**self.rollbacks, undone.signal_id: undone})
+        judged = rollback.with_traffic(lambda since: requests_since(max(since, now - HOUR)))
+        return replace(self, rollbacks={**self.rollbacks, judged.signal_id: judged})
 
     def _is_unsettled(self, signal: Signal, now: Instant) -> bool:
         if review := self.reviews.get(signal.id):

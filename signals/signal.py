@@ -121,6 +121,11 @@ class Signal(_Part):
         return SignalScope(self.flag_key, self.rule, self.variation, self.segment, self.unusual)
 
     @property
+    def asks_for_stop(self) -> bool:
+        """Whether its variation should lose all its users."""
+        return self.severity == "severe" and self.segment is None and self.rollback_helps
+
+    @property
     def rollback_helps(self) -> bool:
         """False if the variation that a rollback serves was seen to be no healthier."""
         return self.evidence.numbers.get(TARGET_IS_HEALTHIER) != 0

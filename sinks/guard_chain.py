@@ -9,12 +9,13 @@ For example, at 12:10 the workers are at 12:09, the responder at 12:10, and one 
 guarded through 12:02, and its rules are the cause.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final, NamedTuple, get_args
 
 from contracts.durations import HOUR, MINUTE, SECOND, Duration, Instant
+from contracts.releases.commands import command
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from contracts.times import to_datetime, to_microseconds
@@ -98,7 +99,7 @@ def assess_health(records: ChainRecords, now: Instant) -> PipelineHealth:
         return PipelineHealth(status, None, workers, partitions)
 
     rules = newest_rules(reports)
-    shared_links = [*_shared_links(records, status, partitions)]
+    shared_links = [*_shared_links(records, status, partitions, now)]
     links = [*shared_links, *(rules_link(report, records.max_delay) for report in rules)]
     silent = _silent_variations(records, now)
     service_links = [_service_link(state) for state in silent if not state.is_guess]
@@ -189,17 +190,21 @@ def _service_link(silent: WatchedVariation) -> Link:
     elif not silent.has_witnesses and not silent.is_rejected:
         advice.append("It has most users, so all traffic may also have ended at once.")
     if silent.source == "plan":
-        advice.append("The responder cannot read the split. After a rollback by hand, run evidence release stop.")
+        stop = safe_text(command("stop", silent.flag_key))
+        advice.append(f"The responder cannot read the split. After a rollback by hand, run {stop}.")
 
     title = f"The exposures of {name} in {safe_text(silent.flag_key)} have stopped"
     problem = PipelineProblem("missing", to_datetime(silent.since), title, " ".join(advice), "service", silent.flag_key)
     return Link(silent.noticed_at - silent.since - 1, problem)
 
 
-def _shared_links(records: ChainRecords, status: HealthStatus, partitions: Sequence[PartitionHealth]) -> Iterator[Link]:
+def _shared_links(
+    records: ChainRecords, status: HealthStatus, partitions: Sequence[PartitionHealth], now: Instant
+) -> Iterator[Link]:
     """Yield the links that all flags depend on. A relay or a responder that was never used is no link."""
     if partitions:
-        yield Link(records.max_delay, _explain_workers(status, partitions))
+        new_workers = {report.id for report in records.reports if now - report.started_at <= records.max_delay}
+        yield Link(records.max_delay, _explain_workers(status, partitions, new_workers))
     if records.relay:
         yield from relay_links(records.relay, records.max_delay)
     if presence := leading_presence(records.presences):
@@ -300,8 +305,13 @@ def _assess_partition(reports: Sequence[WorkerReport], number: int, now: Instant
     return PartitionHealth(number, status, to_datetime(through), worker=owner.id, lag=owned.lag, problem=owned.problem)
 
 
-def _explain_workers(status: HealthStatus, partitions: Sequence[PartitionHealth]) -> PipelineProblem:
-    """Return what people should know and do if the workers are late. `status` is that of the worst partition."""
+def _explain_workers(
+    status: HealthStatus, partitions: Sequence[PartitionHealth], new_workers: Collection[str]
+) -> PipelineProblem:
+    """Return what people should know and do if the workers are late. `status` is that of the worst partition.
+
+    `new_workers` are the IDs of the workers that have not had the time to catch up yet.
+    """
     affected = [partition for partition in partitions if partition.status == status]
     since = min(partition.complete_through for partition in partitions)
 
@@ -314,5 +324,12 @@ def _explain_workers(status: HealthStatus, partitions: Sequence[PartitionHealth]
         return PipelineProblem(status, since, "A worker is stuck", f"It reports for {affected[0].problem}.")
 
     lag = sum(partition.lag or 0 for partition in partitions)
+    if all(partition.worker in new_workers for partition in affected):
+        work = f"It has {count_of(lag, 'record')} left to read" if lag else "It has read all records"
+        fix = f"{work}, and this warning ends with its next checkpoints. If it keeps restarting, read its log."
+        return PipelineProblem("behind", since, "A worker has just restarted", fix)
+
     fix = f"The consumer lag is {count_of(lag, 'record')}. If it does not fall, add workers or CPU."
+    if not lag:
+        fix = "They have read all records, but not saved them yet. If this lasts, their logs say why."
     return PipelineProblem("behind", since, "The workers are behind", fix)

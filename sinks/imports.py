@@ -1,5 +1,6 @@
 """The history of `evidence import --local` in a lake: the files, the options, and any unresolved questions."""
 
+import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Literal
 from uuid import uuid4
@@ -29,6 +30,8 @@ class ImportFindings(msgspec.Struct, frozen=True):
     """Import commands, one for each possible answer to the first finding."""
     single_look: bool = False
     """Whether the data is analysed only once, which allows a final analysis. Importing more rows later ends this."""
+    repeat_command: str = ""
+    """The command that repeats the last import, and so stores an edited flag file. It inherits the options."""
 
 
 class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,4 +80,5 @@ def import_findings(imports: Iterable[ImportRecord], flag_key: str) -> ImportFin
     unused_columns = dict.fromkeys(text for part in parts for text in part.unused_columns)
     commands = dict.fromkeys(text for part in parts for text in part.commands)
     single_look = [part.single_look for part in parts] == [True]
-    return ImportFindings([*questions], [*unused_columns], [*commands], single_look)
+    repeat_command = shlex.join(["evidence", "import", "--local", *records[-1].files, f"--flag={flag_key}"])
+    return ImportFindings([*questions], [*unused_columns], [*commands], single_look, repeat_command)

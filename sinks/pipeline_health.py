@@ -120,6 +120,14 @@ class PipelineHealth(msgspec.Struct, frozen=True):
     warnings: Sequence[PipelineProblem] = ()
     """Silent variations that may have no users. Their flags still count as guarded."""
 
+    @property
+    def complete_through(self) -> datetime | None:
+        """The lake has all events that were published before this time; None if no worker has reported."""
+        if not self.partitions:
+            return None
+        relays = [link.through for link in self.links if link.link == "relay"]
+        return min([*relays, *(partition.complete_through for partition in self.partitions)])
+
     def guard_of(self, flag_key: str) -> FlagGuard:
         """Return how far a flag is guarded. A flag without rules still has the problems of the other links."""
         problem = next((problem for problem in self.problems if problem.affects(flag_key)), None)

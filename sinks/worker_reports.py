@@ -86,6 +86,7 @@ class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
     """The flags of the lake for which this worker has no flag file, not even an invalid one."""
     unproven: Sequence[int] = ()
     """The partitions that are not known to be complete through any time, as while a new lake reads its backlog."""
+    started_at: Instant = 0
 
     @property
     def report_interval(self) -> Duration:

@@ -1,12 +1,11 @@
 """The commands that approve a step: `evidence release advance`, `exclude`, `stop`, `adopt` and `finish`."""
 
-import getpass
 from collections.abc import Sequence
 from typing import Annotated, Final
 
 import typer
 
-from cli.console import ExitCode, confirm, print_result, print_safely
+from cli.console import ExitCode, confirm, print_result, print_safely, user_name
 from cli.release import session
 from cli.release.session import FlagArgument, Freshness, open_desk, read_release
 from contracts.errors import SettingsError
@@ -76,7 +75,7 @@ def advance(
     elif step.because:
         print_safely(step.because)
     _confirm(yes=yes)
-    approval = approve(planned, step, session.now(), by=_user(), why=reason, readout=readout.next_step)
+    approval = approve(planned, step, session.now(), by=user_name(), why=reason, readout=readout.next_step)
     if step.kind == "finish" and not progress.has_responder:  # the split stays, so there is nothing to wait for
         _record_finish(desk, planned, approval.settled("applied", session.now(), ""), readout)
         print_safely(f"Also make {planned.candidate} the default in your flag service.")
@@ -112,7 +111,7 @@ def exclude(
         print_safely(words.describe_loss(evidence))
     _confirm(yes=yes)
     next_step = readout.next_step if readout else None
-    approval = new_step(planned, "exclude", split, session.now(), by=_user(), why=reason, readout=next_step)
+    approval = new_step(planned, "exclude", split, session.now(), by=user_name(), why=reason, readout=next_step)
     desk.record(planned, approval, readout)
     _say_what_follows(desk, approval)
 
@@ -125,7 +124,7 @@ def stop(
 ) -> None:
     """Roll the candidate back, and wait for the flag to change. Exits 4 if the responder has not changed it."""
     desk = open_desk(flag)
-    step = desk.stop(session.now(), _user(), _reason(why))
+    step = desk.stop(session.now(), user_name(), _reason(why))
     if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
         instruction = words.instruction(step, is_control_retired=desk.read_to_stop().history.is_control_retired)
         print_safely(f"Approved step {step.position}. The flag is unchanged. {instruction}")
@@ -166,10 +165,10 @@ def adopt(
     split = _split_to_adopt(planned, progress.served, share)
     has_same_users = str(split) == str(planned.history.split)
     if has_same_users and (progress.is_stop_missing or not planned.is_baseline(planned.control)):
-        step = confirmation(planned, session.now(), by=_user(), why=reason)
+        step = confirmation(planned, session.now(), by=user_name(), why=reason)
         print_safely(f"{flag}: Approve {describe_route(planned.file, planned.control)} as the control.")
     else:
-        step = adoption(planned, split, session.now(), by=_user(), why=reason)
+        step = adoption(planned, split, session.now(), by=user_name(), why=reason)
         step = resume_if_proposed(step, progress)
     print_safely(f"{flag}: Adopt {words.describe_split(step.split, step.candidate)}, as the step {step.kind}.")
     if step.resumes:
@@ -198,7 +197,7 @@ def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False)
     _, readout, _ = read_release(desk)
     print_safely(f"{flag}: Finish the release, and keep {planned.control}.")
     _confirm(yes=yes)
-    step = new_step(planned, "finish", history.split, session.now(), by=_user(), why=_reason(why))
+    step = new_step(planned, "finish", history.split, session.now(), by=user_name(), why=_reason(why))
     _record_finish(desk, planned, step.settled("verified", session.now(), ""), readout)
 
 
@@ -275,10 +274,3 @@ def _confirm(*, yes: bool) -> None:
 
 def _reason(why: str | None) -> str | None:
     return safe_text((why or "").strip()) or None
-
-
-def _user() -> str:
-    try:
-        return getpass.getuser()
-    except KeyError, OSError:  # a container's user may have no name
-        return "unknown"

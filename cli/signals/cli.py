@@ -1,7 +1,6 @@
 """The commands `evidence signals` and `evidence backtest`."""
 
 import json
-import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
@@ -9,7 +8,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from cli.console import JsonOption, print_result, print_table, write_output_file
+from cli.console import JsonOption, print_result, print_table, user_name, write_output_file
 from cli.progress import delayed_progress
 from cli.signals import terminal
 from contracts.errors import EvidenceError, SettingsError
@@ -31,6 +30,7 @@ from signals.incidents import Incident, find_by_prefix
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import Acknowledgement, SignalStore
+from sinks.committing.contract_store import planned_flag, releases_of
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 from sinks.storage.paths import is_dir
@@ -65,13 +65,15 @@ def signals(
 
     incident, named_signal = _find_by_prefix([status.incident for status in statuses.values()], signal)
     status = statuses[incident.id]
-    details = explain_incident(lake, incident, named_signal or incident.main_signal)
+    details = explain_incident(lake, incident, named_signal or incident.main_signal, status.changed_at)
     rollback = status.rollback if named_signal is None or named_signal.id in status.rollbacks else None
     if as_json:
         print_result(json.dumps(details | {"rollback": msgspec.to_builtins(rollback)}, ensure_ascii=False))
     else:
         print_table(terminal.render_incident(status, details["where"], Clock().now()))
-        print_table(terminal.render_explanation(details, Clock().now(), settings.trace_url, rollback))
+        releases = releases_of(storage, incident.flag_key)
+        plan = planned_flag(storage, releases[-1]) if releases else None
+        print_table(terminal.render_explanation(details, Clock().now(), settings.trace_url, rollback, plan))
 
 
 def acknowledge(
@@ -101,8 +103,7 @@ def acknowledge(
         print_result(_why_no_acknowledgement(status, named_signal))
         return
 
-    user = os.environ.get("USER") or os.environ.get("USERNAME") or "unknown"
-    acknowledgement = Acknowledgement(time=Clock().now(), why=safe_text(why.strip()), by=user)
+    acknowledgement = Acknowledgement(time=Clock().now(), why=safe_text(why.strip()), by=user_name())
     for issue in selected:
         store.acknowledge(issue, acknowledgement)
         print_result(f"Acknowledged {issue.id}: {safe_text(issue.summary)}.")

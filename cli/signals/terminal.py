@@ -12,6 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from contracts.durations import Instant
+from contracts.releases.planned_flags import PlannedFlag
 from contracts.text.formatting import amount, count_of
 from contracts.text.one_line import safe_text
 from contracts.times import format_time, to_datetime
@@ -23,6 +24,7 @@ from readout.show.signal_words import Json
 from signals.backtest.result import Backtest, RuleBacktest
 from signals.incident_status import IncidentStatus, by_attention
 from signals.responses import RollbackRecord
+from signals.signal import Signal
 
 _WIDTH: Final = 80  # columns of a chart
 _NAME_WIDTH: Final = 40  # columns for the names of rules
@@ -61,7 +63,7 @@ def render_incidents(statuses: Sequence[IncidentStatus], now: Instant) -> Render
 
 
 def render_incident(status: IncidentStatus, where: Json | None, now: Instant) -> RenderableType:
-    """Return an incident's extent, where it is, and its newest signals."""
+    """Return an incident's extent, where it is, its stops and relapses, and its newest signals."""
     incident = status.incident
     extent = incident_words.describe_extent(incident, now)
     text = Text.assemble(
@@ -69,6 +71,8 @@ def render_incident(status: IncidentStatus, where: Json | None, now: Instant) ->
     )
     if where:
         text.append(f"{safe_text(''.join(incident_words.describe_place(where)))}\n", "bold")
+    for event in incident_words.list_events(status):
+        text.append(f"  {moment(event.at)}  {safe_text(event.text)}\n")
     if len(incident.signals) == 1:
         return text
 
@@ -83,7 +87,11 @@ def render_incident(status: IncidentStatus, where: Json | None, now: Instant) ->
 
 
 def render_explanation(
-    explanation: Json, now: Instant, trace_url: str | None = None, rollback: RollbackRecord | None = None
+    explanation: Json,
+    now: Instant,
+    trace_url: str | None = None,
+    rollback: RollbackRecord | None = None,
+    plan: PlannedFlag | None = None,
 ) -> RenderableType:
     """Return what happened, a chart of it, what to do, traces of affected units, and how to see the events.
 
@@ -102,16 +110,14 @@ def render_explanation(
     )
     if "unread" in signal["evidence"]["numbers"]:  # the pipeline has stalled; the variation is not at fault
         return Group(header, Text("What is stuck, and how to fix it: evidence status"))
-    action = signal["action"]
-    next_action = {"To stop at once": action["immediate"] or "the flag file does not say (rollbackAction.immediate)"}
-    if rollback and rollback.status != "still_exposed":
-        next_action = {"To restart": words.how_to_restart(signal["flagKey"])}
+    parsed = Signal.model_validate(signal)
+    title, action = incident_words.next_action(parsed, rollback, plan)
     rows = {
         "Other variations": words.describe_other_variations(rule, signal) if rule else None,
         "What was done": rollback.detail if rollback else None,
-        **next_action,
-        "For one segment": action["scoped"] if signal["segment"] else None,
-        "Afterwards": action["aftercare"],
+        title: action,
+        "For one segment": incident_words.action_for_segment(parsed, plan),
+        "Afterwards": parsed.action.aftercare,
         "Who decides": explanation["owner"] or "nobody is named in the flag file",
     }
     table = Table.grid(padding=(0, 2))

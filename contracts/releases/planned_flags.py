@@ -19,6 +19,7 @@ from contracts.durations import DAY
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.flag_files.fields import State
 from contracts.flags import Contract, load_contract
+from contracts.releases.commands import command
 from contracts.releases.history import ReleaseHistory
 from contracts.releases.plan import SHARE_DIGITS, STAGES, ReleasePlan, Stage
 from contracts.releases.steps import ADOPTED, EVERYONE, RouteParts, Split, Step, StepTerms, route_changes
@@ -107,6 +108,11 @@ class PlannedFlag:
         if not last.split.serves_candidate:
             return self.control
         return self.candidate if last.split.share == 1 else None
+
+    def stop_command(self, variation: str | None) -> str | None:
+        """Return the command that takes a variation, or any candidate, away from its users; None if no step can."""
+        can_stop = variation in {self.candidate, None} and self.rollback_target != self.candidate
+        return command("stop", self.file.flag_key) if can_stop else None
 
     @property
     def retired(self) -> str | None:

@@ -33,6 +33,13 @@ def amount(value: float | None, kind: str = "mean") -> str:
             return _format_number(value)
 
 
+def single_value(value: float) -> str:
+    """Format one unit's value, which people compare with its records: 990.87, 12,345.67 or 0.030948."""
+    if abs(value) >= _MAX_WRITTEN_OUT:
+        return _format_number(value)
+    return digits(value, 6) if abs(value) < _THOUSAND else digits(round(value, 2), 15)
+
+
 def in_unit(number: str, unit: str | None) -> str:
     """Return a written number with its unit of measurement, as in 840 ms or −$0.02."""
     if unit is None:

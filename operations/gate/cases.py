@@ -7,8 +7,8 @@ from statistics import median_low
 from typing import Final
 
 from contracts.errors import UnreadableTable
+from contracts.wire.column_names import snake_case
 from operations.gate.answers import EvaluationAnswer
-from operations.importing.names import snake_case
 from unit_metrics.files.delimited import normalise_title
 from unit_metrics.files.text import cite
 

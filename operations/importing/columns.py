@@ -10,9 +10,9 @@ from contracts.errors import UnreadableTable
 from contracts.events import Outcome
 from contracts.flag_files.fields import Goal
 from contracts.metrics.conditions import Condition
+from contracts.wire.column_names import leaf_name, snake_case
 from operations.importing import names
 from operations.importing.choices import ColumnRole, ImportAnswer, ImportChoices, ImportQuestion, MetricChoice
-from operations.importing.names import leaf_name, snake_case
 from sinks.sql_text import literal
 from unit_metrics.files.cells import ID, NUMBER, TIME, CellType, time_in_order
 from unit_metrics.files.sheets import DataSheet, ParsedColumn, SheetColumn

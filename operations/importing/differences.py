@@ -13,8 +13,9 @@ from statistics import NormalDist
 from typing import Final, NamedTuple
 
 from contracts.text.formatting import amount
+from contracts.wire.column_names import leaf_name
 from operations.importing.columns import MAX_VARIATIONS, frequent_values
-from operations.importing.names import IDENTIFIER, leaf_name
+from operations.importing.names import IDENTIFIER
 from sinks.sql_text import literal
 from unit_metrics.files.sheets import DataSheet, SheetColumn
 from unit_metrics.files.text import cite

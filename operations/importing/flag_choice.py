@@ -11,11 +11,11 @@ from contracts.errors import SettingsError, UnreadableTable
 from contracts.flag_files.generated import is_starter
 from contracts.flags import Contract, ContractBook
 from contracts.text.one_line import shorten
+from contracts.wire.column_names import snake_case
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from operations.importing.choices import ImportChoices
 from operations.importing.destinations import LocalLake
 from operations.importing.history import choices_of
-from operations.importing.names import snake_case
 from operations.importing.plan import interpret_tables
 from operations.importing.tables import TableImport
 from sinks.imports import ImportRecord

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from contracts.flag_files.fields import Goal
+from contracts.wire.column_names import leaf_name, snake_case
 from operations.importing.choices import ColumnRole, UnitAggregate
 
 CERTAIN_ROLES: Final[Mapping[ColumnRole, tuple[str, ...]]] = {
@@ -35,16 +36,6 @@ STATUS: Final = re.compile(r"((call|request|response|http)_)?status(_code)?|resp
 EXPERIMENT: Final = re.compile(r"(experiment|exp|ab_test|(feature_)?flag)(_?(id|key|name))?|(test|feature)_(key|name)")
 IDENTIFIER: Final = re.compile(r"|(\w+_)?(uu)?id|index(_level_\d+)?|unnamed_\d+|\w+_at|time|day")
 COUNT_OF_UNITS: Final = re.compile(r"n|count|((n|num|total|unique)_)?(impression|user|visitor|session|unit|sample)s")
-
-CALL_COLUMNS: Final = {
-    "estimatedCost": "((total_|estimated_)?cost|(response|call|request|llm)_(cost|spend))(_(in_)?(usd|eur))?",
-    "latencyMs": "((total|response|call|request|llm)_)?(latency|response_time)_(in_)?ms",
-    "inputTokens": "(input|prompt)_tokens|tokens_in",
-    "cachedInputTokens": "cached(_input|_prompt)?_tokens",
-    "outputTokens": "(output|completion)_tokens|tokens_out",
-}
-"""Patterns for the columns that hold a field of a call outcome. A name with another unit, such as cents, is none.
-Nor is a plain `spend`, which may be a customer's."""
 
 NO_FAILURE: Final = "0|false|f|no|n|none|na|n/a|nil|ok|success|successful|succeeded|completed?|2[0-9][0-9]"
 FAILURE: Final = "fail|failed|failure|error|errored|time_?out|timed_out|rate_limited|[45][0-9][0-9]"
@@ -89,26 +80,6 @@ _EARLIER: Final = (
     r"(?:before|pre|prior|prev|previous|past|baseline|history|covariate)(?:_(?:test|period|experiment|\d+d))?"
 )
 _PER: Final = "(?P<per>_per_(unit|user|session|conversation|ticket|call|request))?"
-
-
-def snake_case(title: str) -> str:
-    """Return a title in snake case: `Latency (ms)` and `latencyMs` both give `latency_ms`."""
-    words = re.sub("(?<=[a-z])(?=[A-Z])", "_", title).lower()
-    return re.sub(r"[\W_]+", "_", words).strip("_")
-
-
-def leaf_name(title: str) -> str:
-    """Return the name of a column in snake case. For a nested field, return only the last part of its path."""
-    return snake_case(title.rpartition(".")[2] if re.fullmatch(r"\w+(\.[^\W\d]\w+)+", title) else title)
-
-
-def call_columns(titles: Collection[str]) -> dict[str, str]:
-    """Return the column of each call field, such as `cost_usd` for `estimatedCost`, if exactly one column matches."""
-    matches = {
-        field: [title for title in titles if re.fullmatch(pattern, leaf_name(title))]
-        for field, pattern in CALL_COLUMNS.items()
-    }
-    return {field: columns[0] for field, columns in matches.items() if len(columns) == 1}
 
 
 def measured_before(title: str, titles: Iterable[str]) -> str | None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from contracts.errors import UnreadableTable
 from contracts.flags import Contract
+from contracts.wire.column_names import leaf_name
 from operations.importing import names
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, MetricChoice
 from operations.importing.columns import TableLayout, check_filter, find_layout, frequent_values
@@ -158,7 +159,7 @@ def _unused_column_questions(
     questions = {}
     for column in table.unused_columns:
         # A second name for the variation differs between the variations by definition.
-        if _NAMES_A_VARIATION.fullmatch(names.leaf_name(column.title)) and shape.is_variation_alias(column):
+        if _NAMES_A_VARIATION.fullmatch(leaf_name(column.title)) and shape.is_variation_alias(column):
             continue
         difference = differences.in_number(numbers[column]) if column in numbers else differences.in_text(column)
         if difference is None:

@@ -9,11 +9,11 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Final
 
+from contracts.wire.column_names import leaf_name
 from operations.importing import names
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion
 from operations.importing.columns import TableLayout, frequent_values
 from operations.importing.differences import FALSE_POSITIVE_RATE
-from operations.importing.names import leaf_name
 from unit_metrics.files.sheets import DataSheet, SheetColumn
 from unit_metrics.files.text import cite
 

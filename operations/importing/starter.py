@@ -15,10 +15,11 @@ from contracts.flags import Contract, load_contract
 from contracts.text.formatting import duration
 from contracts.text.lookalikes import hidden_in_name
 from contracts.text.one_line import safe_text, shorten
+from contracts.wire.column_names import snake_case
 from contracts.wire.limits import MAX_MESSAGE_LENGTH, MAX_QUOTED_LENGTH
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, MetricChoice, UnitAggregate
 from operations.importing.columns import MAX_VARIATIONS
-from operations.importing.names import control_of, measured_before, metric_defaults, snake_case
+from operations.importing.names import control_of, measured_before, metric_defaults
 from operations.new_flag_file import format_flag_file, quality_rule, save_flag_file
 from unit_metrics.files.text import cite
 

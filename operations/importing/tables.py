@@ -17,12 +17,13 @@ from contracts.flags import Contract, Metric, unit_kind
 from contracts.metrics.unit_options import IMPORTED_HISTORY_MARK
 from contracts.text.one_line import shorten
 from contracts.times import format_time, parse_time
+from contracts.wire.column_names import call_columns, snake_case
 from contracts.wire.columns import Kind
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from contracts.wire.spellings import call_field
 from operations.importing.choices import ColumnRole
 from operations.importing.columns import TableLayout
-from operations.importing.names import NO_FAILURE, call_columns, measured_before, snake_case
+from operations.importing.names import NO_FAILURE, measured_before
 from operations.importing.spool import EventSpool, SkippedRow
 from operations.importing.variations import no_variation_error, variation_sql
 from operations.source_files.fields import ATTRIBUTE_PREFIX

@@ -10,6 +10,7 @@ import msgspec
 
 from contracts.errors import DamagedFile, UnknownUnit
 from contracts.flags import Contract
+from contracts.releases.planned_flags import PlannedFlag
 from contracts.times import to_datetime
 from operations.incidents import IncidentReader
 from operations.live_facts import create_live_facts
@@ -50,6 +51,8 @@ class SiteCatalog:
     """The inputs of each flag's readout; empty while the manifests cannot be read."""
     contracts: Mapping[str, Contract]
     """The current flag file of each flag."""
+    plans: Mapping[str, PlannedFlag]
+    """The flags that have a release plan."""
     manifests: Sequence[Manifest] | None
     """None while they cannot be read."""
     reads: SharedReads
@@ -86,7 +89,8 @@ class CatalogReader:
         for contract in self._stored_contracts():
             experiments.setdefault(contract.flag_key, set()).add(contract.experiment_key)
             current[contract.flag_key] = contract
-        current.update(read_released(self._contracts).book.flags)
+        released = read_released(self._contracts)
+        current.update(released.book.flags)
 
         inputs = {}
         manifests = None
@@ -100,6 +104,7 @@ class CatalogReader:
             statuses=self._incidents.read(Clock().now()),
             inputs=inputs,
             contracts=current,
+            plans=released.planned,
             manifests=manifests,
             reads=reads,
         )

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from aiohttp import web
@@ -17,7 +17,7 @@ from aiohttp.typedefs import Handler
 from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
 from operations.serve.content import render_unit
 from operations.serve.readouts import CachedReadout
-from operations.serve.site import SiteContent, if_ready
+from operations.serve.site import SiteContent
 from readout.observe.data_quality.dead_letters import count_relay_letters
 from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.manual import manual_page, manual_pages
@@ -29,7 +29,6 @@ from readout.show.web.signals import incident_page, incidents_page
 from readout.show.web.site import (
     PageAge,
     flag_link,
-    path_segment,
     render,
     with_age,
     with_pipeline_problem,
@@ -72,13 +71,15 @@ class SiteRoutes:
             "/dead-letters/{flag:[^/]+}": self._dead_letters,
             "/docs/": self._manual,
             "/docs/{page}": self._manual,
-            "/docs/{page}/": self._remove_slash,
-            "/{flag:.+}": self._readout,
         }
         for path in {"/healthz", f"{self._prefix}/healthz"}:
             app.router.add_get(path, health)
+            app.router.add_get(f"{path}/", health)
         for path, handler in handlers.items():
+            if not path.endswith("/"):  # first, since a flag's key may match the slash too
+                app.router.add_get(f"{self._prefix}{path}/", self._remove_slash)
             app.router.add_get(self._prefix + path, handler)
+        app.router.add_get(self._prefix + "/{flag:.+}", self._readout)
         if self._prefix:
             app.router.add_get(self._prefix, self._add_slash)
         app.middlewares.extend([self._warn_of_pipeline_problem, self._explain_errors])
@@ -116,7 +117,7 @@ class SiteRoutes:
         rows = [replace(row, owner=owners.get(row.flag_key)) for row in rows]  # a readout may be pending or older
         rows = by_urgency(rows, catalog.statuses, Clock().now())
 
-        letters = await if_ready(self._site.dead_letters())
+        letters = await self._site.recent_dead_letters()
         if letters is None:
             return rows, None
         without_flag = sum(group.records for group in letters.groups if group.flag_key not in catalog.experiments)
@@ -191,16 +192,23 @@ class SiteRoutes:
         [(incident, named_signal)] = matches
         signal = named_signal or incident.main_signal
 
-        render_page = partial(incident_page, catalog.status_of(incident), signal, Clock().now())
-        explain = partial(explain_incident, self._site.settings.lake, incident, signal)
-        key = ("signal", signal.id, len(incident.signals), incident.ended)  # a cache entry keeps its arguments
+        status = catalog.status_of(incident)
+        render_page = partial(incident_page, status, signal, Clock().now(), plan=catalog.plans.get(incident.flag_key))
+
+        def explain() -> tuple[datetime | None, dict[str, Any]]:
+            through = self._site.health().complete_through  # first, since the lake goes on during the queries
+            return through, explain_incident(self._site.settings.lake, incident, signal, status.changed_at)
+
+        # A cache entry keeps its arguments.
+        key = ("signal", signal.id, len(incident.signals), incident.ended, status.changed_at)
         try:
-            details, entry = await asyncio.wait_for(self._site.detail_with_units(key, explain), _CHART_S)
+            (through, details), entry = await asyncio.wait_for(self._site.detail_with_units(key, explain), _CHART_S)
         except TimeoutError:
             return self._live_html(render_page("The chart is being computed."), self._site.catalog.age, _PENDING_S)
         except EvidenceError as error:
             return self._live_html(render_page(f"There is no chart: {error}."), self._site.catalog.age)
-        return self._live_html(render_page(details, self._site.settings.trace_url), entry.age)
+        page = render_page(details, self._site.settings.trace_url, complete_through=through)
+        return self._live_html(page, entry.age)
 
     async def _dead_letters(self, request: web.Request) -> web.Response:
         """Serve the page of dead letters, of one flag or of all flags."""
@@ -208,11 +216,14 @@ class SiteRoutes:
         if flag_key is not None:
             await self._site.check_known(flag_key)
         letters, entry = await self._site.dead_letters()
+        is_stale = entry.staleness > self._site.live_s
         groups = [group for group in letters.groups if flag_key in {None, group.flag_key}]
 
         count_relayed = partial(count_relay_letters, self._site.settings.lake, flag_key)
         relayed, _ = await self._site.detail(("relay letters", flag_key), count_relayed)
-        page = dead_letters_page(flag_key, groups, relayed, letters.complete_through, datetime.now(UTC))
+        is_lake_behind = any(problem.link in {"worker", "lake"} for problem in self._site.health().problems)
+        is_old = is_stale or is_lake_behind or entry.error is not None
+        page = dead_letters_page(flag_key, groups, relayed, letters.complete_through, datetime.now(UTC), is_old=is_old)
         return self._live_html(page, entry.age)
 
     async def _manual(self, request: web.Request) -> web.Response:
@@ -226,7 +237,7 @@ class SiteRoutes:
         raise _redirect(request, f"./{request.rel_url.raw_name}/")
 
     async def _remove_slash(self, request: web.Request) -> web.Response:
-        raise _redirect(request, f"../{path_segment(request.match_info['page'])}")
+        raise _redirect(request, f"../{request.rel_url.raw_parts[-2]}")
 
     @web.middleware
     async def _warn_of_pipeline_problem(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -138,12 +138,16 @@ class SiteContent:
         key = ("activity", contract.version)
         if key not in self._details:
             reader = ActivityReader(self._storage, contract)
-            self._details[key] = CachedResult(lambda: reader.read(Clock().now()), self._storage)
+            self._details[key] = CachedResult(partial(self._read_activity, reader), self._storage)
 
         entry: CachedResult[RecentActivity] = self._details[key]
         if entry.staleness > self.live_s or entry.computed_at < not_before:
             await asyncio.wait([entry.refresh(self._threads["live"])], timeout=_RETRY_S)
         return entry.value if entry.computed_at >= not_before else None
+
+    def _read_activity(self, reader: ActivityReader) -> RecentActivity:
+        through = self.health().complete_through  # first, since the lake goes on during the read
+        return msgspec.structs.replace(reader.read(Clock().now()), complete_through=through)
 
     async def all_readouts(self, timeout_s: float) -> list[CachedReadout]:
         """Return each flag's cache entry. The first requests wait up to `timeout_s` for all readouts."""
@@ -160,15 +164,28 @@ class SiteContent:
         return await entry.get(self._threads["details"], self.fresh_s), entry
 
     async def dead_letters(self) -> tuple[OpenDeadLetters, CachedResult[Any]]:
-        """Return the open dead letters of all flags, and their cache entry.
+        """Return the open dead letters of all flags for their own page, and their cache entry.
 
-        A stale count gets a second to be refreshed, so that the first look after a replay usually shows its effect.
+        A stale count gets three seconds to be refreshed. After that, the entry's `staleness` shows that it is old.
         """
         await self.current_catalog()  # for `_count_letters`
         entry = self._details.get("dead letters")
+        if entry and entry.staleness > self.live_s:
+            await asyncio.wait([entry.refresh(self._threads["details"])], timeout=_COUNT_S)
+        return await self.detail("dead letters", self._count_letters)
+
+    async def recent_dead_letters(self) -> OpenDeadLetters | None:
+        """Return the open dead letters for a page that can do without them; None if there is no recent count.
+
+        A stale count gets a second to be refreshed, so that the first look after a replay usually shows its effect.
+        """
+        await self.current_catalog()
+        entry = self._details.get("dead letters")
         if entry and entry.staleness > max(self.live_s, _PAUSE_FACTOR * entry.attempt_s):
             await asyncio.wait([entry.refresh(self._threads["details"])], timeout=_RETRY_S)
-        return await self.detail("dead letters", self._count_letters)
+        letters = await if_ready(self.detail("dead letters", self._count_letters))
+        is_old = entry is not None and entry.staleness > self.fresh_s + self.live_s + entry.attempt_s
+        return None if is_old else letters
 
     def _count_letters(self) -> OpenDeadLetters:
         """Count them, and say through when: by the workers' reports, or else by their checkpoints."""
@@ -183,7 +200,7 @@ class SiteContent:
         last_weeks_orphans = self.detail("orphans", lambda: count_orphans(self.settings.lake, Clock().now() - 7 * DAY))
         current_exports = self._check("exports", lambda: describe_exports(self._storage, Clock().now()), self.live_s)
         letters, orphans, exports = await asyncio.gather(
-            if_ready(self.dead_letters()), if_ready(last_weeks_orphans), current_exports
+            self.recent_dead_letters(), if_ready(last_weeks_orphans), current_exports
         )
 
         manifests = catalog.manifests

@@ -42,6 +42,7 @@ class WorkerReporter:
         reports = read_reports(storage)
         self._storage = storage
         self._id = worker_id
+        self._started_at = now
         self._complete_through = {
             number: complete_through(reports, number) or delayed_since(reports, number) or now
             for number in range(partitions)
@@ -82,6 +83,7 @@ class WorkerReporter:
             has_reached_end=is_at_end,
             flags_without_file=worker.flags_without_file,
             unproven=sorted(self._unproven),
+            started_at=self._started_at,
         )
 
     def is_due(self, report: WorkerReport) -> bool:

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple, get_args
 import msgspec
 
 from contracts.flags import Metric, RatioMetric
+from contracts.releases.commands import command
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.canary import CanarySize
 from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
@@ -278,8 +279,9 @@ class _Adviser:
             return CandidateAdvice("continue", [*self._explain(Cause.LAST_VALUES, halt=deadline.reason), *blockers])
         if self.assessment.has_final_analysis and not self._has_gain:
             return None
+        expand = command("advance --to expand --why REASON", self.assessment.contract.flag_key)
         return self._after_halt(
-            deadline, [*blockers, *(self._offer_choice(blockers) or self._explain(Cause.UNDECIDED))]
+            deadline, [*blockers, *(self._offer_choice(blockers) or self._explain(Cause.UNDECIDED, expand=expand))]
         )
 
     def _without_win(self, reasons: Sequence[ReasonRow]) -> CandidateAdvice:

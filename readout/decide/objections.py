@@ -350,7 +350,7 @@ class Cause(Enum):
     UNDECIDED = CauseWording(
         "undecided",
         "The evidence is incomplete, so {candidate} has neither won nor lost.",
-        "Stop the release, or run evidence release advance with --to expand and --why.",
+        "Stop the release, or run {expand}.",
     )
     UNPROVEN = CauseWording(
         "unproven", "Unproven: all estimates are within their margins, but a larger loss is not ruled out."

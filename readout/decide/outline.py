@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from contracts.durations import Instant
-from contracts.flag_files.fields import State
+from contracts.flag_files.fields import ComparisonRule, MetricRule, SegmentRule, State
 from contracts.flags import ROUTE_DIMENSIONS, Contract
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.assessment import state_of
@@ -45,7 +45,7 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         unit=contract.assignment_unit,
         signals=signals,
         states=_state_rows(contract, now),
-        decision=_decision_details(contract),
+        decision=_decision_details(contract, observed.file),
         why_no_comparison=_why_no_comparison(contract, observed, state),
         proposal="pause" if has_severe_signal else None,
         proposals={},
@@ -67,6 +67,7 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         model_health=observed.model_health,
         pipeline_problem=observed.pipeline_problem,
         variations=[*_variation_rows(contract, observed)],
+        helper_metrics=_helper_metrics(contract),
     )
 
 
@@ -96,14 +97,26 @@ def _variation_rows(contract: Contract, observed: ObservedRelease) -> Iterator[V
         yield VariationRow(name, description, planned_share)
 
 
-def _decision_details(contract: Contract) -> DecisionDetails:
+def _helper_metrics(contract: Contract) -> list[str]:
+    """Return the metrics that decide nothing, are used by a rollback rule, and read the field of a deciding metric."""
+    rules = contract.rollback_rules.values()
+    watched = {rule.metric for rule in rules if isinstance(rule, ComparisonRule | MetricRule | SegmentRule)}
+    deciding_fields = [(metric.event, metric.field) for metric in contract.plain_metrics if metric.role != "other"]
+    return [
+        metric.name
+        for metric in contract.plain_metrics
+        if metric.role == "other" and metric.name in watched and (metric.event, metric.field) in deciding_fields
+    ]
+
+
+def _decision_details(contract: Contract, file: str | None) -> DecisionDetails:
     """Return from the flag file who decides, by which date, and how to stop the candidate."""
     experiment = contract.experiment
     date = experiment.decision_date if experiment else None
     action = experiment.rollback_action if experiment else None
     if action is None:
-        return DecisionDetails(contract.owner, date, stop=None)
-    return DecisionDetails(contract.owner, date, stop=action.immediate, scoped=action.scoped)
+        return DecisionDetails(contract.owner, date, stop=None, file=file)
+    return DecisionDetails(contract.owner, date, stop=action.immediate, scoped=action.scoped, file=file)
 
 
 def _state_rows(contract: Contract, now: Instant) -> list[StateRow]:

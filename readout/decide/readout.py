@@ -7,12 +7,12 @@ question of the current state.
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import chain, pairwise
+from itertools import chain, pairwise, product
 
 import msgspec
 
 from contracts.flag_files.exclusions import Exclusion, exclusions_line
-from contracts.flags import Contract, Metric, load_contract
+from contracts.flags import Contract, Metric, RatioMetric, load_contract
 from contracts.metrics.intervals import tuned_to
 from contracts.releases.history import newest_records
 from contracts.times import to_microseconds
@@ -46,6 +46,7 @@ from readout.result import (
     ExclusionAdvice,
     FullReadout,
     HarmRow,
+    MetricRow,
     NextStep,
     ProofRow,
     ReasonRow,
@@ -229,7 +230,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         segments_by_metric=segments,
         checks=checks,
         clean=[assessment.row_of(metrics[0], assessment.stats.clean) for assessment in assessments],
-        unweighted=[each.row_of(metrics[0], each.stats.unweighted) for each in assessments if each.stats.unweighted],
+        unweighted=[*_unweighted_rows(assessments, metrics)],
         values_per={metric.name: describe_basis(metric, contract.assignment_unit) for metric in metrics},
         routes=tested_routes(contract, [*observed.units]),
         contract_version=contract.version,
@@ -243,6 +244,14 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         periods=[period for assessment in assessments for period in assessment.stats.periods],
         traces=observed.traces,
     )
+
+
+def _unweighted_rows(
+    assessments: Sequence[CandidateAssessment], metrics: Sequence[Metric | RatioMetric]
+) -> Iterator[MetricRow]:
+    for metric, assessment in product(metrics, assessments):
+        if pair := assessment.stats.without_weights.get(metric.name):
+            yield assessment.row_of(metric, pair)
 
 
 def _describe_other_splits(assessment: CandidateAssessment) -> Iterator[str]:

@@ -4,7 +4,7 @@ from typing import Any
 
 from contracts.flags import Metric, RatioMetric
 from readout.decide.verdicts import MetricVerdict
-from readout.format import finite_or_none, round_significant, to_second
+from readout.format import finite_or_none, round_change, round_significant, to_second
 from readout.observed import CapEffect, MetricSample, MetricStats, SegmentSamples
 from readout.result import EffectRow, MetricRow, SegmentRow
 from readout.statistics import ConfidenceInterval
@@ -81,16 +81,17 @@ def _cap_fields(cap: CapEffect) -> dict[str, Any]:
     control, candidate = (sample.adjusted for sample in cap.uncapped)
     if control and candidate:
         effect = candidate.value - control.value
-        fields["uncapped_effect"] = finite_or_none(effect)
-        fields["uncapped_relative"] = finite_or_none(effect / abs(control.value)) if control.value else None
+        fields["uncapped_effect"] = round_change(effect, control.value)
+        fields["uncapped_relative"] = round_change(effect / abs(control.value), 1) if control.value else None
     return fields
 
 
 def _effect_fields(metric: Metric | RatioMetric, variation: str, verdict: MetricVerdict) -> dict[str, Any]:
     """Return the fields of `EffectRow`, which all rows of a metric share."""
     effect = verdict.comparison.effect
-    estimate, low, high = _round_interval(effect.absolute if effect else None)
-    relative, relative_low, relative_high = _round_interval(effect.relative if effect else None)
+    control_value = _value(verdict.comparison.pair.control)
+    estimate, low, high = _round_interval(effect.absolute if effect else None, scale=control_value or 0)
+    relative, relative_low, relative_high = _round_interval(effect.relative if effect else None, scale=1)
     return {
         "name": metric.name,
         "role": metric.role,
@@ -100,7 +101,7 @@ def _effect_fields(metric: Metric | RatioMetric, variation: str, verdict: Metric
         "measured_in": metric.measured_in,
         "is_share": isinstance(metric, Metric) and metric.has_share_values,
         "variation": variation,
-        "control_value": _value(verdict.comparison.pair.control),
+        "control_value": control_value,
         "effect": estimate,
         "low": low,
         "high": high,
@@ -111,11 +112,13 @@ def _effect_fields(metric: Metric | RatioMetric, variation: str, verdict: Metric
     }
 
 
-def _round_interval(interval: ConfidenceInterval | None) -> tuple[float | None, float | None, float | None]:
+def _round_interval(
+    interval: ConfidenceInterval | None, scale: float
+) -> tuple[float | None, float | None, float | None]:
     """Return the rounded estimate, lower limit and upper limit; None for each figure that is unknown or infinite."""
     if interval is None:
         return None, None, None
-    return finite_or_none(interval.estimate), finite_or_none(interval.low), finite_or_none(interval.high)
+    return round_change(interval.estimate, scale), round_change(interval.low, scale), round_change(interval.high, scale)
 
 
 def _value(sample: MetricSample) -> float | None:

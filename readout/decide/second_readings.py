@@ -16,6 +16,7 @@ from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.margins import Margin
 from contracts.metrics.traits import NEARLY_ALL_SHARE, reads_yes_or_no
+from contracts.releases.commands import command
 from contracts.text.formatting import count_of, share
 from contracts.text.one_line import shorten
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
@@ -298,7 +299,7 @@ class SecondReadings:
     @property
     def _leave_out_time(self) -> str:
         if self.observed.plan:  # its flag file has no states
-            return "go on with evidence release advance --why REASON"
+            return f"go on with {command('advance --why REASON', self.observed.flag_key)}"
         return "mark that time as offline"
 
     @property
@@ -307,7 +308,8 @@ class SecondReadings:
         if self.observed.imported:
             return "import again"
         if self.observed.plan:
-            return "start over with evidence release stop and evidence release advance"
+            flag_key = self.observed.flag_key
+            return f"start over with {command('stop', flag_key)} and {command('advance', flag_key)}"
         return "add the state offline for the time before the fix"
 
 

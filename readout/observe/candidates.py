@@ -89,7 +89,7 @@ class CandidateReader:
             metrics={metric.name: stats for metric, stats in zip(metrics, metric_stats, strict=True)},
             periods=self._periods,
             clean=self._sample_without_incidents(metrics[0]),
-            unweighted=self._sample_unweighted(metrics[0]) if len(self._periods) > 1 else None,
+            without_weights=self._samples_without_weights(metrics),
             calls=read_calls(population, cohort, self._influence_finder(None), self._recent_cohorts(None)),
             imbalance=find_imbalance(cohort, listed_attributes, self._influence_finder(None)),
             current_split=current_split(cohort) if population.phase == "canary" else None,
@@ -271,6 +271,12 @@ class CandidateReader:
         if metric.quantile:
             sampler = replace(sampler, undiluted=measure_dilution(sampler, metric).undiluted_quantiles)
         return sampler.pair()
+
+    def _samples_without_weights(self, metrics: Sequence[Metric | RatioMetric]) -> dict[str, SamplePair]:
+        if len(self._periods) <= 1:
+            return {}
+        explained = [metric for metric in metrics if metric is metrics[0] or metric.role == "guardrail"]
+        return {metric.name: self._sample_unweighted(metric) for metric in explained}
 
     def _sample_unweighted(self, metric: Metric | RatioMetric) -> SamplePair:
         sampler = self._sampler(metric, self._measure(metric).values)

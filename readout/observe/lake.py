@@ -105,6 +105,7 @@ def _observe_experiment(
         epoch=history.epoch,
         as_of=now.astimezone(UTC),
         contract=contract.text,
+        file=metadata.releases[-1].file if metadata.releases else None,
         routes=dict(contract.variations),
         untested=[*history.untested_candidates()],
         phase=history.phase_at(now_us),

@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from msgspec import structs
+
 from contracts.durations import Instant
 from contracts.releases.steps import Step
 from contracts.releases.summaries import summarize_releases
@@ -21,7 +23,7 @@ from readout.observed import (
 from signals.responses import RollbackReader, RollbackRecord
 from sinks.committing.contract_store import ContractStore, planned_flag
 from sinks.health_reader import HealthReader
-from sinks.pipeline_health import FlagGuard
+from sinks.pipeline_health import PipelineHealth
 from sinks.responder_presence import read_presences
 from sinks.retention_record import recorded_policy
 from sinks.storage import open_storage
@@ -50,7 +52,7 @@ def add_present(
         return replace(observed, ended=by_key.get(history.contract.experiment_key))
     if observed.imported:
         return observed
-    return _add_running_state(observed, reader, history, metadata, health.guard_of(observed.flag_key))
+    return _add_running_state(observed, reader, history, metadata, health)
 
 
 def _add_running_state(
@@ -58,7 +60,7 @@ def _add_running_state(
     reader: SnapshotReader,
     history: ExperimentHistory,
     metadata: FlagMetadata,
-    guard: FlagGuard,
+    pipeline: PipelineHealth,
 ) -> ObservedRelease:
     """Add what only a running experiment has: its release plan, the last hour, rollbacks and retention warnings."""
     storage = open_storage(reader.whole.location)
@@ -81,10 +83,10 @@ def _add_running_state(
     manifests = reader.whole.snapshot.manifests
     shortfalls = find_shortfalls(recorded_policy(storage), [file], ContractStore(storage), manifests, now_us)
 
-    rollback_records = RollbackReader(storage).read() if observed.signals else {}
-    rollbacks = rollbacks_in_effect(observed.signals, rollback_records, history.traffic)
-    stopped_at = _rollback_time(rollbacks, last_step)
     activity = read_activity(storage, contract, now_us)
+    rollback_records = RollbackReader(storage).read() if observed.signals else {}
+    rollbacks = rollbacks_in_effect(observed.signals, rollback_records, history.traffic, activity)
+    stopped_at = _rollback_time(rollbacks, last_step)
     health = read_model_health(storage, contract, activity, metadata.reviews, now_us, planned=winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
     is_testing = not contract.states or contract.state_at(now_us) in _TESTING_STATES
@@ -99,11 +101,11 @@ def _add_running_state(
         observed,
         plan=plan,
         retention_warnings=[*map(str, shortfalls)],
-        right_now=activity,
+        right_now=structs.replace(activity, complete_through=pipeline.complete_through),
         before_rollback=read_activity(storage, contract, stopped_at) if stopped_at else None,
         model_health=health,
         rollbacks=rollbacks,
-        protection=protection.under(guard),
+        protection=protection.under(pipeline.guard_of(observed.flag_key)),
     )
 
 

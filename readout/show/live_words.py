@@ -6,8 +6,9 @@ from typing import Final, NamedTuple
 
 from contracts.durations import SECOND
 from contracts.metrics.request_fields import LATENCY_FIELD
+from contracts.releases.commands import command
 from contracts.text.formatting import amount, duration, share
-from readout.decide.explain.release_steps import command
+from readout.decide.explain.undecided import far_worse
 from readout.format import clock_time, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
 from readout.result import BaseReadout, FullReadout
@@ -16,7 +17,7 @@ from sinks.pipeline_health import PipelineProblem
 from sinks.responder_presence import ResponderMode
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
-RESTART: Final = (
+_RESTART_BY_HAND: Final = (
     "Fix the cause, and wait for the signal to end. Then give the variation traffic again in your flag service. To "
     "leave the incident out of the results, mark its time as offline in the flag file's states."
 )
@@ -35,11 +36,11 @@ class ActivityCell(NamedTuple):
     share: str = ""
 
 
-def how_to_restart(readout: BaseReadout) -> str:
-    """Say how to give a variation traffic again after a rollback: by hand, or by the release plan."""
-    if readout.release is None:
-        return RESTART
-    return f"Fix the cause, and wait for the signal to end. Then run {command('advance', readout.flag_key)}."
+def how_to_restart(flag_key: str, *, has_plan: bool) -> str:
+    """Say how to give a variation traffic again after a rollback: by the release plan, or by hand."""
+    if has_plan:
+        return f"Fix the cause, and wait for the signal to end. Then run {command('advance', flag_key)}."
+    return _RESTART_BY_HAND
 
 
 def describe_protection(protection: ProtectionStatus, now: datetime, problem: PipelineProblem | None = None) -> str:
@@ -92,8 +93,32 @@ def has_counted_values(readout: BaseReadout) -> bool:
     return any(row.value is not None or row.control_value is not None for row in rows)
 
 
+def provisional_metrics(readout: BaseReadout) -> list[ProvisionalMetric]:
+    """Return the metrics whose provisional values are shown: those without a result, and those that are far worse."""
+    rows = readout.metrics if isinstance(readout, FullReadout) else ()
+    compared = {row.name for row in rows if row.value is not None and row.control_value is not None}
+    too_few = {row.name for row in rows if row.verdict == "too_few"}
+    alarming = {name for name, _ in far_worse(readout)}
+
+    def lacks_result(metric: ProvisionalMetric) -> bool:
+        has_values_to_come = metric.counts_from is not None
+        return metric.name not in compared or (metric.name in too_few and has_values_to_come)
+
+    return [
+        metric
+        for metric in readout.provisional
+        if metric.name in alarming or (lacks_result(metric) and metric.name not in readout.helper_metrics)
+    ]
+
+
 def has_provisional_values(readout: BaseReadout) -> bool:
-    return any(metric.variations for metric in readout.provisional)
+    return any(metric.variations for metric in provisional_metrics(readout))
+
+
+def lacks_all_values(readout: BaseReadout) -> bool:
+    """Return whether units have entered, but no metric has even a provisional value."""
+    has_values = any(metric.variations for metric in readout.provisional)
+    return bool(readout.provisional) and any(readout.units.values()) and not has_values
 
 
 def provisional_cell(metric: ProvisionalMetric, variation: str) -> tuple[str, str]:

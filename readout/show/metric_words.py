@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from contracts.text.formatting import count_of, duration, share
+from contracts.text.formatting import count_of, duration, share, single_value
 from readout.decide.explain.explanation import (
     is_deleted,
     is_guessed,
@@ -16,6 +16,7 @@ from readout.decide.explain.undecided import (
     far_worse,
 )
 from readout.format import (
+    capitalize_first,
     change,
     count_units,
     format_value,
@@ -23,8 +24,10 @@ from readout.format import (
     join_names,
     plain,
     unit_name,
+    with_unit,
 )
 from readout.result import EffectRow, FullReadout, MetricRow, TraceRow, shown_difference
+from readout.show.lineup import describe_ramp
 
 VERDICTS: Final = {
     "better": "better",
@@ -67,29 +70,62 @@ def _describe_verdict(readout: FullReadout, row: EffectRow) -> str:
 
 def footnotes(readout: FullReadout) -> list[str]:
     """Name the confidence levels, and explain each verdict that the interval alone seems to contradict."""
-    if is_guessed(readout) or is_deleted(readout) or readout.compared_state == "internal":
+    if not _is_judged(readout):
         return []
+    rows = main_rows(readout)
     gains = (
         f"The gain on {name_in_sentence(readout, row)} is not significant {_condition_of_gain(row)}."
-        for row in filter(_has_unconfirmed_gain, readout.metrics)
+        for row in filter(_has_unconfirmed_gain, rows)
     )
-    methods = [*_describe_history(readout), *_describe_caps(readout)]
-    return [*methods, *_describe_confidence(readout.metrics), *gains, *_describe_strict_verdicts(readout.metrics)]
+    return [*_describe_confidence(rows), *gains, *_describe_strict_verdicts(rows)]
 
 
-def describe_weighting(readout: FullReadout) -> Iterator[str]:
-    """Give the figures that a spreadsheet would show for a test whose split has changed, if they differ notably."""
+def method_notes(readout: FullReadout) -> list[str]:
+    """Explain what changes the figures of the table: the units' history, and caps."""
+    return [*_describe_history(readout), *_describe_caps(readout)] if _is_judged(readout) else []
+
+
+def _is_judged(readout: FullReadout) -> bool:
+    return not (is_guessed(readout) or is_deleted(readout) or readout.compared_state == "internal")
+
+
+def main_rows(readout: FullReadout) -> list[MetricRow]:
+    """Return the rows of the table of metrics, which leaves out the helper metrics."""
+    return [row for row in readout.metrics if row.name not in readout.helper_metrics]
+
+
+def helper_rows(readout: FullReadout) -> list[MetricRow]:
+    """Return the rows of the helper metrics, if they are compared."""
+    return [row for row in readout.metrics if row.name in readout.helper_metrics and row.effect is not None]
+
+
+def describe_helpers(readout: FullReadout) -> str:
+    """List the changes in the helper metrics, as in "solved at first (+7.1 points) and total cost (+16%)"."""
+    return join_names(f"{name_in_sentence(readout, row)} ({change(row)})" for row in helper_rows(readout))
+
+
+def describe_weighting(readout: FullReadout) -> str:
+    """State a change of the split, and the figures that a spreadsheet would show for it if they differ notably."""
+    ramp = describe_ramp(readout)
     shown = {(row.name, row.variation): row for row in readout.metrics}
-    for row in readout.unweighted:
-        weighted = shown[row.name, row.variation]
-        if row.effect is None or weighted.effect is None or weighted.low is None or is_guessed(readout):
-            continue
-        if abs(row.effect - weighted.effect) > _NOTABLE_SHARE * (weighted.effect - weighted.low):
-            yield (
-                f"Over all {unit_name(readout.unit)} alike, {name_in_sentence(readout, row)} is "
-                f"{format_value(row.value, row)} against {format_value(row.control_value, row)} ({change(row)}), which "
-                "misleads: the split has changed, so that compares different times. The table compares within periods."
-            )
+    plain_figures = [
+        f"{name_in_sentence(readout, row)} is {format_value(row.value, row)} against "
+        f"{format_value(row.control_value, row)} ({change(row)})"
+        for row in readout.unweighted
+        if _differs_notably(row, shown[row.name, row.variation]) and not is_guessed(readout)
+    ]
+    if not plain_figures:
+        return ramp
+    return (
+        f"{ramp} As a plain average over all {unit_name(readout.unit)}, {join_names(plain_figures)}. That misleads, "
+        "because it compares different times."
+    ).lstrip()
+
+
+def _differs_notably(unweighted: MetricRow, weighted: MetricRow) -> bool:
+    if unweighted.effect is None or weighted.effect is None or weighted.low is None:
+        return False
+    return abs(unweighted.effect - weighted.effect) > _NOTABLE_SHARE * (weighted.effect - weighted.low)
 
 
 def name_in_sentence(readout: FullReadout, row: MetricRow) -> str:
@@ -98,30 +134,49 @@ def name_in_sentence(readout: FullReadout, row: MetricRow) -> str:
 
 
 def _describe_history(readout: FullReadout) -> Iterator[str]:
-    gains = [
-        f"{name_in_sentence(readout, row)} by {1 - row.cuped_width:.0%}" for row in readout.metrics if row.cuped_width
+    adjusted = [row for row in main_rows(readout) if row.cuped_width]
+    if not adjusted:
+        return
+    gains = (f"{name_in_sentence(readout, row)} by {1 - (row.cuped_width or 1):.0%}" for row in adjusted)
+    text = f"The {unit_name(readout.unit)}' history (CUPED) narrows the interval of {join_names(gains)}."
+    unadjusted = [
+        f"{change(plain_row)} for {name_in_sentence(readout, row)}"
+        for row in adjusted
+        if change(plain_row := _without_history(row)) != change(row)
     ]
-    if gains:
-        yield (
-            f"The {unit_name(readout.unit)}' history (CUPED) narrows the interval of {join_names(gains)}. It adjusts "
-            "the change, and leaves the values as they are."
-        )
+    if unadjusted:
+        text += f" It also corrects for how the groups differed before: the values alone give {join_names(unadjusted)}."
+    yield text
+
+
+def _without_history(row: MetricRow) -> MetricRow:
+    """Return a row with the change that a reader would compute from its two values."""
+    if row.value is None or row.control_value is None:
+        return row
+    effect = row.value - row.control_value
+    relative = effect / abs(row.control_value) if row.relative is not None and row.control_value else None
+    return msgspec.structs.replace(row, effect=effect, relative=relative)
 
 
 def _describe_caps(readout: FullReadout) -> Iterator[str]:
     for row in readout.metrics:
-        name = name_in_sentence(readout, row)
-        if row.cap is not None:
-            capped = count_units(row.capped_units or 0, row.unit or readout.unit)
-            yield (
-                f"The cap of {name} is {format_value(row.cap, row)}; it limits {capped} in {row.variation}, and "
-                f"{row.control_capped_units:,} in {readout.control}."
-            )
-        if row.cause == "uncapped":
-            yield f"Without the cap, {name} is worse, so the table has that change."
-        elif row.uncapped_effect is not None:
-            uncapped = msgspec.structs.replace(row, effect=row.uncapped_effect, relative=row.uncapped_relative)
-            yield f"Without the cap, the change in {name} is {change(uncapped)}."
+        if sentences := [*_describe_cap(readout, row)]:
+            yield " ".join(sentences)
+
+
+def _describe_cap(readout: FullReadout, row: MetricRow) -> Iterator[str]:
+    name = name_in_sentence(readout, row)
+    if row.cap is not None:
+        capped = count_units(row.capped_units or 0, row.unit or readout.unit)
+        yield (
+            f"{capitalize_first(name)} is capped at {format_value(row.cap, row)}, which limits {capped} in "
+            f"{row.variation} and {row.control_capped_units:,} in {readout.control}."
+        )
+    if row.cause == "uncapped":
+        yield f"Without the cap, {name} is worse, so the table has that change."
+    elif row.uncapped_effect is not None:
+        uncapped = msgspec.structs.replace(row, effect=row.uncapped_effect, relative=row.uncapped_relative)
+        yield f"Without the cap, the change in {name} is {change(uncapped)}."
 
 
 def _describe_confidence(rows: Sequence[MetricRow]) -> Iterator[str]:
@@ -232,4 +287,4 @@ def format_trace_value(trace: TraceRow, row: MetricRow) -> str:
         return ""
     if is_percentage(row) and trace.value in {0, 1}:
         return "yes" if trace.value else "no"
-    return format_value(trace.value, row)
+    return format_value(trace.value, row) if is_percentage(row) else with_unit(single_value(trace.value), row)

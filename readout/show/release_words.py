@@ -3,12 +3,13 @@
 from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
+from contracts.releases.commands import command
 from contracts.releases.plan import STAGES, StepKind
 from contracts.releases.planned_flags import PlannedFlag, describe_role
 from contracts.releases.steps import Split, Step, StepStatus
 from contracts.releases.summaries import ReleaseSummary
 from contracts.text.formatting import share
-from readout.decide.explain.release_steps import command, describe_result, describe_traffic
+from readout.decide.explain.release_steps import describe_result, describe_traffic
 from readout.format import join_names, moment
 from readout.release_result import ProposedStep, ReleaseProgress
 
@@ -215,11 +216,13 @@ def describe_next(progress: ReleaseProgress) -> str:
 def _describe_ending(progress: ReleaseProgress) -> str:
     """Say what follows the last stage."""
     release = progress.releases[-1]
+    flag_key = progress.steps[-1].flag_key
     step = progress.finish
     if progress.resume:
-        return f"To return to {release.candidate}, run evidence release advance with --to expand and --why."
+        return f"To return to {release.candidate}, run {command('advance --to expand --why REASON', flag_key)}."
     if step is None:
-        return f"{progress.cleanup or ''} Begin the next release with evidence release next.".strip()
+        begin = command("next --candidate MODEL", flag_key)
+        return f"{progress.cleanup or ''} Begin the next release with {begin}.".strip()
 
     action = f"{ACTIONS['finish']}. Until then, keep {release.control} working: rollbacks need it."
     if step.status != "ready":

@@ -9,9 +9,7 @@ from contracts.durations import Instant, format_duration
 from contracts.text.formatting import amount, count_of
 from contracts.times import parse_time
 from readout import format as figures
-from readout.decide.explain.release_steps import command
 from readout.format import capitalize_first
-from readout.show.live_words import RESTART
 from signals.backtest.result import Backtest, RuleBacktest
 
 Json = Mapping[str, Any]
@@ -31,11 +29,6 @@ def describe_end(signal: Json, now: Instant) -> str:
         return "continues"
     first_day = figures.day(datetime.fromisoformat(signal["time"]))
     return f"ended {moment(ended).removeprefix(first_day).strip()}"
-
-
-def how_to_restart(flag_key: str) -> str:
-    """Name both ways to restart after a rollback, because a signal does not say whether its flag has a release plan."""
-    return f"With a release plan: Fix the cause, and run {command('advance', flag_key)}. Without a plan: {RESTART}"
 
 
 def headline(backtest: Backtest) -> str:

@@ -1,5 +1,6 @@
 """The readout on a terminal: short enough that the proposal stays on the screen. The page has the rest."""
 
+import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -31,9 +32,12 @@ _CASE_LENGTH: Final = 60
 def render_readout(readout: BaseReadout, width: int, trace_url: str | None = None) -> RenderableType:
     """Return the readout for a rich console of this width; `trace_url` is the pattern for the address of a trace."""
     paragraph, advice = words.advice(readout)
-    sections = [*_advice_table(advice), *_right_now(readout), *_provisional_values(readout)]
+    sections = [*_advice_table(advice)]
+    if isinstance(readout, FullReadout) and (live_words.has_counted_values(readout) or not readout.provisional):
+        sections += _comparison(readout, width)
+    sections += [*_provisional_values(readout), *_right_now(readout)]
     if isinstance(readout, FullReadout):
-        sections += [*_metrics_and_proofs(readout, width), *_traces(readout, trace_url)]
+        sections += [_proofs(readout), *_traces(readout, trace_url)]
     else:
         for gate in readout.gates:
             if gate.status != "outdated":
@@ -91,7 +95,7 @@ def _heading(readout: BaseReadout, paragraph: str) -> Iterator[Text]:
         yield Text(safe_text(paragraph))
 
     if rollback := rollbacks.leading_rollback(readout):
-        instructions = safe_text(live_words.how_to_restart(readout))
+        instructions = safe_text(live_words.how_to_restart(readout.flag_key, has_plan=readout.release is not None))
         has_failed = rollback.status == "still_exposed"
         restart = "" if has_failed else f"To restart: {instructions}\n"
         yield Text(f"{restart}More: evidence signals {rollback.signal_id[:8]}")
@@ -123,14 +127,11 @@ def _right_now(readout: BaseReadout) -> Iterator[Table]:
 
 
 def _provisional_values(readout: BaseReadout) -> Iterator[RenderableType]:
-    """Yield the table of provisional values unless all values already count, and hints about missing events."""
-    has_values_to_come = any(metric.counts_from or not metric.variations for metric in readout.provisional)
-    adds_information = has_values_to_come or not live_words.has_counted_values(readout)
-    if any(readout.units.values()) and readout.provisional and adds_information:
-        has_values = live_words.has_provisional_values(readout)
-        yield (
-            _provisional_table(readout) if has_values else Text(safe_text(live_words.describe_missing_values(readout)))
-        )
+    """Yield the table of the provisional values of metrics without a result, and hints about missing events."""
+    if live_words.has_provisional_values(readout):
+        yield _provisional_table(readout)
+    elif live_words.lacks_all_values(readout):
+        yield Text(safe_text(live_words.describe_missing_values(readout)))
     if hints := live_words.source_hints(readout):
         yield Text("\n".join(map(safe_text, hints)))
 
@@ -138,7 +139,7 @@ def _provisional_values(readout: BaseReadout) -> Iterator[RenderableType]:
 def _provisional_table(readout: BaseReadout) -> Table:
     """Return each metric's provisional value by variation, when the values will count, and its last event."""
     table = make_table("Provisional values (units)", *readout.units, "count (UTC)", "last event")
-    for metric in readout.provisional:
+    for metric in live_words.provisional_metrics(readout):
         cells = []
         for variation in readout.units:
             cell = _with_note(*live_words.provisional_cell(metric, variation))
@@ -152,13 +153,6 @@ def _provisional_table(readout: BaseReadout) -> Table:
             ", ".join(live_words.last_seen(metric, readout.as_of).values()),
         )
     return table
-
-
-def _metrics_and_proofs(readout: FullReadout, width: int) -> Iterator[RenderableType]:
-    """Yield the comparison of the metrics, unless only provisional values exist, and then the proofs."""
-    if live_words.has_counted_values(readout) or not readout.provisional:
-        yield from _comparison(readout, width)
-    yield _proofs(readout)
 
 
 def _comparison(readout: FullReadout, width: int) -> Iterator[RenderableType]:
@@ -266,7 +260,7 @@ def _footer(readout: BaseReadout) -> Table:
     if others := [experiment.key for experiment in readout.experiments if experiment.key != readout.experiment_key]:
         rows["Other experiments"] = f"{shortlist(others[::-1])} (--experiment KEY)"
     if isinstance(readout, FullReadout):
-        rows["More"] = f"evidence readout {readout.flag_key} --html readout.html"
+        rows["More"] = f"evidence readout {shlex.quote(readout.flag_key)} --html readout.html"
     table = Table.grid(padding=(0, 2))
     for name, text in rows.items():
         table.add_row(Text(name, "dim"), text if isinstance(text, Text) else Text(text))

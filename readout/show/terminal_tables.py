@@ -56,22 +56,24 @@ def make_table(*columns: str) -> Table:
 
 def metrics_table(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     """Yield the table of a readout's metrics in the widest layout that fits, its legend and its footnotes."""
-    scale = MarginScale(readout.metrics, readout.metrics)
+    rows = metric_words.main_rows(readout)
+    scale = MarginScale(rows, rows)
     if readout.has_several_candidates:
         build = partial(_multi_candidate_table, readout, scale)
         layouts = _MULTI_CANDIDATE_LAYOUTS
     else:
-        lines = [
-            _Line(row, metric_words.notes(readout, row), metric_words.verdict(readout, row)) for row in readout.metrics
-        ]
+        lines = [_Line(row, metric_words.notes(readout, row), metric_words.verdict(readout, row)) for row in rows]
         build = partial(_single_candidate_table, readout.control, lines, scale)
         layouts = _SINGLE_CANDIDATE_LAYOUTS
     if explanation.is_guessed(readout):  # without bars, because it is unknown which side is better
         layouts = layouts[-1:]
     yield from _fit_to_width(build, layouts, width)
 
-    footnotes = [*metric_words.describe_weighting(readout), *metric_words.footnotes(readout)]
-    if any(row.units and min(row.control_known, row.known) < 1 for row in readout.metrics):
+    footnotes = [*filter(None, [metric_words.describe_weighting(readout)])]
+    footnotes += [*metric_words.method_notes(readout), *metric_words.footnotes(readout)]
+    if metric_words.helper_rows(readout):
+        footnotes.append(f"Only for rollback rules: {metric_words.describe_helpers(readout)}.")
+    if any(row.units and min(row.control_known, row.known) < 1 for row in rows):
         footnotes.insert(0, 'A sample size "n of N" means that only n of the N units have a value.')
     if footnotes:
         yield Text("\n".join(footnotes), "dim")
@@ -120,7 +122,7 @@ def _multi_candidate_table(readout: FullReadout, scale: MarginScale, bar_width: 
     """Return the metrics one below the other, with a line for control and each variation."""
     table = make_table("", "", "units")
     _add_effect_columns(table, bar_width)
-    for _, group in groupby(readout.metrics, key=lambda row: row.name):
+    for _, group in groupby(metric_words.main_rows(readout), key=lambda row: row.name):
         rows = [*group]
         first = rows[0]
         basis = readout.values_per.get(first.name, "per unit")

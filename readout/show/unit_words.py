@@ -10,7 +10,8 @@ from itertools import count
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from contracts.text.formatting import amount, digits, in_unit
+from contracts.text.formatting import digits, in_unit, single_value
+from contracts.wire.column_names import CALL_COLUMNS, call_columns
 from readout.format import moment, with_visible_spaces
 from readout.unit_result import REASONS, LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 
@@ -37,7 +38,7 @@ def metric_value(metric: MetricOfUnit) -> str:
         return _explain_missing_value(metric)
     if metric.kind == "proportion":
         return yes_or_no(metric.value)
-    return in_unit(amount(metric.value, metric.kind), metric.measured_in)
+    return in_unit(single_value(metric.value), metric.measured_in)
 
 
 def _explain_missing_value(metric: MetricOfUnit) -> str:
@@ -162,6 +163,13 @@ def _details(record: RecordOfUnit) -> Iterator[str | None]:
         yield record.severity
         yield "confirmed" if record.confirmed else "not confirmed"
     else:
-        values = record.values or {}
+        values = _without_copies(record.values or {})
         without_separators = {name: digits(value).replace(",", "") for name, value in values.items()}
         yield ", ".join(f"{name} {number}" for name, number in without_separators.items()) or record.event
+
+
+def _without_copies(values: Mapping[str, float]) -> dict[str, float]:
+    """Leave out the values that an import has copied to a standard name, such as `cost_usd` to `estimatedCost`."""
+    sources = call_columns(values.keys() - CALL_COLUMNS.keys())
+    copies = {name for name, source in sources.items() if values.get(name) == values[source]}
+    return {name: value for name, value in values.items() if name not in copies}

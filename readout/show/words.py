@@ -41,6 +41,7 @@ CHECKS: Final = {
     "accounted": "Records unaccounted for",
 }
 _RATES: Final = {"fallback": FALLBACK_RATE, "failure": FAILURE_RATE}
+_CALL_CHECKS: Final = frozenset({"fallback", "failure", "cancelled", "route_drift"})
 _PAUSE_STEPS: Final[Mapping[PauseKind | None, str]] = {"trade_off": "your_choice", "doubt": "no_verdict"}
 PROOFS: Final = {
     "shown": "no problem found",
@@ -181,12 +182,34 @@ def check_cell(readout: FullReadout, check: CheckRow, variation: str) -> str:
     """
     if not check.rates:
         return ""
+    if check.name != "split" and is_unchecked(readout, check):
+        return "–"
     count = check.by_variation[variation]
     if check.name in {"split", "refused", "unexposed"}:
         return f"{count:,}"
     if any(harm.kind == "threshold" and harm.metric == _RATES.get(check.name) for harm in readout.harms):
         return f"{count:,} of {readout.units[variation]:,}"
     return f"{check.rates[variation]:.1%}"
+
+
+def is_unchecked(readout: FullReadout, check: CheckRow) -> bool:
+    """Return whether a row of the table of checks had nothing to check, so that its lack of faults means nothing."""
+    if not check.ok:
+        return False
+    if check.name == "split":
+        has_allocation = any(row.planned_share for row in readout.variations) or readout.release is not None
+        return not has_allocation or readout.compared_state == "internal"
+
+    # Exposures that do not say what ran seldom say how it ended. A single fault shows that they do.
+    lacks_routes = any(proof.name == "execution" and _is_incomplete(proof) for proof in readout.proofs)
+    if check.name == "route_drift":
+        lacks_routes |= not any(route.parts for route in readout.routes.variations.values())
+    return check.name in _CALL_CHECKS and lacks_routes and not any(check.by_variation.values())
+
+
+def _is_incomplete(proof: ProofRow) -> bool:
+    """Return whether a proof had nothing to compare."""
+    return proof.status == "not_shown" and not proof.blocks
 
 
 def _describe_source_problems(readout: FullReadout) -> list[str]:
@@ -203,7 +226,7 @@ def _describe_source_problems(readout: FullReadout) -> list[str]:
 
 def proof_status(readout: FullReadout, proof: ProofRow) -> str:
     """Return a proof's status, or `unchecked` for a check that imported files can never settle."""
-    return "unchecked" if readout.imported and proof.status == "not_shown" and not proof.blocks else proof.status
+    return "unchecked" if readout.imported and _is_incomplete(proof) else proof.status
 
 
 def unexplained_proofs(readout: FullReadout) -> list[ProofRow]:

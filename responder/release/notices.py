@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from contracts.releases.commands import command
 from contracts.releases.plan import REDUCTIONS
 from contracts.releases.steps import BY_PLAN
 from readout.decide.explain import release_steps
@@ -75,7 +76,7 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
     if step.status == "refused" or (step.status == "dropped" and step.by != BY_PLAN):
         lines = [
             f"{action}: {step.detail}",
-            "The flag is unchanged. To try again, approve the step with evidence release.",
+            f"The flag is unchanged. To try again, approve the step anew: see {command('status', step.flag_key)}.",
         ]
         subject = _step_subject(step.flag_key, situation.history.next_number)
         return ReleaseNotice(

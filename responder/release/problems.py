@@ -9,12 +9,13 @@ from typing import Final
 
 from contracts.durations import MINUTE
 from contracts.flag_files.model_names import model_name_fix
+from contracts.releases.commands import command
 from contracts.releases.history import last_stage_step
 from contracts.releases.plan import REDUCTIONS
 from contracts.releases.planned_flags import describe_route
 from contracts.releases.steps import Split, Step
 from contracts.times import to_datetime
-from readout.decide.explain.release_steps import WITHDRAWN, command
+from readout.decide.explain.release_steps import WITHDRAWN
 from readout.format import join_names, moment, sentence
 from readout.release_result import ReleaseProblem
 from readout.show import release_words as words

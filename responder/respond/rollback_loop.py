@@ -32,6 +32,7 @@ from responder.notifications.updates import RollbackUpdate, record_update
 from responder.policy import ResponsePolicy
 from responder.release import stops
 from responder.release.witnesses import ReleaseWitnesses, ask_service
+from responder.rollbacks.endings import with_ending
 from responder.rollbacks.incident_watch import NotificationThread
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.state import Rollback, RollbackState, stop_payload
@@ -89,7 +90,7 @@ class RollbackLoop:
 
         self.followed = [self._verify(rollback, clock()) for rollback in self.followed]
         for rollback in self.followed:
-            self._reports.report(rollback, clock())
+            self._reports.report(rollback, self._stop_command(rollback), clock())
             if rollback.signals and rollback.verified_at:
                 newest = max(rollback.verified_at, *(signal.time for signal in rollback.signals))
                 self.stopped_through[rollback.flag_key, rollback.variation or ""] = newest
@@ -322,7 +323,9 @@ class RollbackLoop:
         if not rollback.is_verifying:
             return rollback
         evidence = self._evidence(rollback)
-        rollback = rollback.after_traffic(evidence, self._policy, now)
+        before, rollback = rollback, rollback.after_traffic(evidence, self._policy, now)
+        if rollback.state is RollbackState.ROLLED_BACK:
+            return with_ending(rollback, before, evidence, self.followed)
         if rollback.state is RollbackState.STILL_EXPOSED:
             self.failed_at[rollback.flag_key] = evidence.last_harm_at
             self.stopped_through.pop((rollback.flag_key, rollback.variation or ""), None)
@@ -348,6 +351,10 @@ class RollbackLoop:
                 self._reports.show(record_update(record, self._policy.pages_url))
                 self._reports.deadline.call(partial(self._witnesses.keep_readout, record))
         return replace(rollback, is_logged=bool(flag and rollback.state.is_written))
+
+    def _stop_command(self, rollback: Rollback) -> str | None:
+        flag = self._tracker.flag(rollback.flag_key)
+        return flag.stop_command(rollback.variation) if flag else None
 
     def _evidence(self, rollback: Rollback) -> RollbackEvidence:
         contract = self._contract(rollback.flag_key)

@@ -66,6 +66,11 @@ class IncidentWatch:
             if signal.segment is None and not self.thread_of(signal).is_rolled_back
         }
 
+    def severe_signals(self, flag_key: str, variation: str | None) -> list[Signal]:
+        """Return the signals of severe harm that a stop of this variation ends."""
+        own = (signal for signal in self.signals if signal.flag_key == flag_key and signal.severity == "severe")
+        return [signal for signal in own if signal.variation in {variation, None}]
+
     def follow(self, signal: Signal) -> NotificationThread:
         """Add a new signal to its thread, and return that."""
         concern = _Concern(signal.flag_key, signal.variation, signal.severity, signal.segment, is_about_values(signal))

@@ -1,11 +1,12 @@
 """Tells people and readouts about each new status of a rollback, and people only once per incident."""
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import count
 
 import msgspec
+from msgspec.structs import replace
 
 from contracts.durations import Instant
 from contracts.errors import StorageUnavailable
@@ -26,10 +27,10 @@ from responder.notifications.updates import (
 )
 from responder.policy import ResponsePolicy
 from responder.rollbacks.incident_watch import IncidentWatch
-from responder.rollbacks.state import Rollback, RollbackState, stop_payload
+from responder.rollbacks.state import Rollback, RollbackEnding, RollbackState, stop_payload
 from signals.incidents import Incident
 from signals.lost_values import is_about_values
-from signals.responses import RollbackRecord
+from signals.responses import UNDONE, RollbackRecord
 from signals.signal import Signal
 from sinks.committing.step_store import log_id
 from sinks.storage import Storage
@@ -74,17 +75,19 @@ class RollbackReports:
         """Return how often a rollback was undone and then verified again, according to the journal."""
         return next(relapses for relapses in count() if not self.recall(order_id, f"closed-{relapses + 1}"))
 
-    def report(self, rollback: Rollback, now: Instant) -> None:
-        """Record a rollback's status for each of its signals, and notify people if the status is new."""
+    def report(self, rollback: Rollback, stop_command: str | None, now: Instant) -> None:
+        """Record a rollback's status for each of its signals, and notify people if the status is new.
+
+        `stop_command` stops the variation under a release plan.
+        """
         status = rollback.state.status
         if status is None:
             return
 
         new_ids = [order for order in rollback.order_ids if (order, rollback.opened_at, status) not in self._reported]
         self._reported.update((order, rollback.opened_at, status) for order in new_ids)
-        for signal in rollback.signals:
-            if signal.id in new_ids:
-                self._record_change(rollback, signal, now)
+        for signal in self._signals_to_record(rollback, new_ids):
+            self._record_change(rollback, signal, now)
         if status == "changed":
             return
 
@@ -97,7 +100,7 @@ class RollbackReports:
             self.show(RollbackUpdate(_first_order(rollback, now), status, _describe(rollback)))
             name = self._notification_name(rollback, entry)
         if name:
-            self._outbox.send(name, self._notification(rollback, status, now), now)
+            self._outbox.send(name, self._notification(rollback, status, stop_command, now), now)
             untold.pop(name, None)  # the outbox writes it
             self._after_delivery.setdefault(name, {}).update(untold)
         else:
@@ -160,29 +163,48 @@ class RollbackReports:
             case _:
                 return self._file_name(thread.id, entry)
 
+    def _signals_to_record(self, rollback: Rollback, new_ids: Sequence[str]) -> list[Signal]:
+        """Return the signals that lack a record of the rollback's status. A person's stop ends the ongoing incident."""
+        if rollback.signals:
+            return [signal for signal in rollback.signals if signal.id in new_ids]
+        is_news = any(not self.recall(order, "closed") for order in new_ids)
+        return self.incidents.severe_signals(rollback.flag_key, rollback.variation) if is_news else []
+
     def _record_change(self, rollback: Rollback, signal: Signal, now: Instant) -> None:
         """Store what was done to the flag: in the journal, and in the record that readouts and pages show."""
         status = rollback.state.status
         if status not in ("changed", "unverified", "still_exposed", "rolled_back"):
             return
+        ending = rollback.ending or RollbackEnding(None, rollback.changed_at, 0)
         record = RollbackRecord(
             signal_id=signal.id,
             variation=signal.variation,
-            changed_at=to_datetime(rollback.changed_at),
+            changed_at=to_datetime(ending.stopped_at),
             status=status,
             status_at=to_datetime(now),
             detail=_describe(rollback),
+            by=ending.by,
+            last_request=to_datetime(ending.last_request) if ending.last_request else None,
         )
-        self._unsaved[self._file_name(signal.id, "changed")] = rollback.change
-        self._unsaved[record.file_name] = msgspec.json.encode(record).decode()
+        if rollback.stop and not rollback.signals:
+            record = replace(record, by=rollback.stop.by, detail=f"{_describe_stop(rollback, now)} {record.detail}")
+        else:
+            self._unsaved[self._file_name(signal.id, "changed")] = rollback.change
 
-    def _notification(self, rollback: Rollback, status: ReportedStatus, now: Instant) -> Notification:
+        # A relapse that was shorter than the grace period has no file yet.
+        has_relapsed = ending.returned_at >= signal.time
+        relapses = [record.undone(to_datetime(ending.returned_at), sentence(UNDONE))] if has_relapsed else []
+        self._unsaved |= {file.file_name: msgspec.json.encode(file).decode() for file in [*relapses, record]}
+
+    def _notification(
+        self, rollback: Rollback, status: ReportedStatus, stop_command: str | None, now: Instant
+    ) -> Notification:
         """Return the message about a rollback: its cause, what was done, the flag file's advice, and a link."""
         harmful = " of ".join(filter(None, (rollback.variation, rollback.flag_key)))
         title = f"{STATUS_TITLES[status]}: {harmful}"
         needs_action = status != "rolled_back"
         if not rollback.signals:
-            lines = [f"The release was {_first_order(rollback, now).summary}.", _describe(rollback)]
+            lines = [_describe_stop(rollback, now), _describe(rollback)]
             link = flag_link(self._policy.pages_url, rollback.flag_key)
             subject = self._subject(rollback.flag_key) if needs_action else None
             return Notification(title, lines, link, needs_action, subject, flag_key=rollback.flag_key)
@@ -193,6 +215,8 @@ class RollbackReports:
         # The first signal that a rollback helps, or else the first signal, gives the advice and the link.
         main_signal = max(rollback.signals, key=lambda signal: signal.rollback_helps)
         advice = main_signal.action.scoped if main_signal.segment else main_signal.action.immediate
+        if stop_command and main_signal.asks_for_stop and rollback.stop is None:  # else the stop is already approved
+            advice = stop_command
         if status == "rolled_back":
             advice = main_signal.action.aftercare
         if advice:
@@ -232,6 +256,10 @@ def _first_order(rollback: Rollback, now: Instant) -> Signal:
     if rollback.stop and not rollback.signals:
         return stop_payload(rollback.stop, rollback.variation, now)
     return rollback.signals[0]
+
+
+def _describe_stop(rollback: Rollback, now: Instant) -> str:
+    return f"The release was {_first_order(rollback, now).summary}."
 
 
 def _describe(rollback: Rollback) -> str:

@@ -10,7 +10,7 @@ Without a release, a person is told if the variation comes back while its signal
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from enum import StrEnum, auto
-from typing import Final, Self, cast
+from typing import Final, NamedTuple, Self, cast
 
 from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from contracts.releases.steps import WRITE_TIME, Step
@@ -70,6 +70,16 @@ class RollbackState(StrEnum):
         return None if self in {self.DUE, self.REOPENED} else cast("ReportedStatus", self.value)
 
 
+class RollbackEnding(NamedTuple):
+    """How the traffic of a verified rollback's variation has ended. A time is 0 if it is unknown, or does not apply."""
+
+    by: str | None
+    """Who has stopped it, unless the rollback's own write has."""
+    stopped_at: Instant
+    last_request: Instant
+    returned_at: Instant = 0
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollback:
     """The removal of one variation from its users. A time is 0 until it happens."""
@@ -100,6 +110,9 @@ class Rollback:
     changed_at: Instant = 0
     retry_at: Instant = 0
     verified_at: Instant = 0
+    is_reopened: bool = False
+    """Whether `changed_at` is the time of a return, and not of a write."""
+    ending: RollbackEnding | None = None
 
     @property
     def order_ids(self) -> list[str]:
@@ -242,7 +255,8 @@ class Rollback:
 
     def reopened(self, now: Instant) -> Self:
         """Verify it again, with a new grace period."""
-        return replace(self, state=RollbackState.REOPENED, opened_at=now, changed_at=now, verified_at=0)
+        reopened = replace(self, state=RollbackState.REOPENED, is_reopened=True, ending=None)
+        return replace(reopened, opened_at=now, changed_at=now, verified_at=0)
 
     def verified(self, finding: str, now: Instant) -> Self:
         written = self.after_write("Set by hand", now)

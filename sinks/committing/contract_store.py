@@ -38,6 +38,11 @@ class ContractRelease(msgspec.Struct, frozen=True, omit_defaults=True):
     """For a plan: how many records of its steps `version` reflects."""
 
     @property
+    def file(self) -> str | None:
+        """The file's path, without the host."""
+        return self.source.partition(":")[2] or None
+
+    @property
     def file_version(self) -> str:
         """The version of the file as its author wrote it."""
         return self.plan or self.version

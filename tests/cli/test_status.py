@@ -32,7 +32,7 @@ from operations.status import (
 from pipeline.read.continuity import check_continuity
 from pipeline.write.checkpoint import first_manifest
 from runtime.settings import Settings
-from signals.responses import RollbackRecord
+from signals.responses import MAX_STRAY_REQUESTS, RollbackRecord
 from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
@@ -346,6 +346,11 @@ def test_a_verified_rollback_ends_the_harm_until_the_variation_is_restarted(mani
     assert shown(status_after("changed", 0))[0] == "✗ Harm continues  route"
     verified = status_after("rolled_back", 1)
     assert (shown(verified)[0], verified.fine) == ("✓ Rolled back 10 minutes ago, verified  route", True)
+
+    for number in range(MAX_STRAY_REQUESTS):
+        play.expose(4 / 1440, f"stray {number}", "candidate")
+    play.work()
+    assert status_after("rolled_back", 1).fine
 
     play.expose(5 / 1440, "after the restart", "candidate")
     play.work()

@@ -84,7 +84,10 @@ def test_the_history_narrows_the_interval_and_an_analyst_can_reproduce_the_chang
     history = np.array([each["history"] for each in rows], float)
     design = np.c_[np.ones(len(rows)), is_candidate == "candidate", np.nan_to_num(history), np.isnan(history)]
     assert row(adjusted, "revenue").effect == pytest.approx(np.linalg.lstsq(design, value)[0][1], rel=1e-3)
-    assert "narrows the interval of revenue" in " ".join(metric_words.footnotes(adjusted))
+    assert "narrows the interval of revenue" in " ".join(metric_words.method_notes(adjusted))
+    [note] = metric_words.method_notes(adjusted)
+    in_table = row(adjusted, "revenue").value / row(adjusted, "revenue").control_value - 1
+    assert f"the values alone give {in_table:+.0%} for revenue" in note
 
     play.edit(metrics={"revenue": REVENUE | {"cuped": False}})
     plain = play.read()

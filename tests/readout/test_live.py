@@ -22,7 +22,7 @@ from readout.show.web.overview import FlagRow, by_urgency, summarize
 from readout.show.web.page import page
 from signals.incident_status import IncidentStatus
 from signals.incidents import incidents_of
-from signals.responses import RollbackRecord
+from signals.responses import MAX_STRAY_REQUESTS, RollbackRecord
 from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests
 from sinks.responder_presence import ResponderPresence
@@ -155,10 +155,17 @@ def test_an_outage_shows_one_failure_rate_and_its_rollback_is_the_headline_until
     with_other_harm = msgspec.structs.replace(result, next_steps={"candidate": "pause", "third": "pause"})
     assert explanation.headline(with_other_harm) == "Pause the rollout of third"
 
-    play.expose(4 * MINUTE, "after the restart", "candidate", failed=True)
-    result = play.read()
-    assert explanation.headline(result) == "Pause the rollout of candidate"
-    assert re.findall(r"[\d.]+%", explanation.summary(result)) == ["100%", "0%"]
+    play.expose(4 * MINUTE, "a stray request", "candidate", failed=True)
+    assert explanation.headline(play.read()) == "Rolled back at 00:01, verified"
+    for number in range(MAX_STRAY_REQUESTS):
+        play.expose(4 * MINUTE, f"after the restart {number}", "candidate", failed=True)
+    assert explanation.headline(play.read()) == "The rollback at 00:01 has failed"
+    assert re.findall(r"[\d.]+%", explanation.summary(play.read())) == ["100%", "0%"]
+
+    store = SignalStore(play.storage)
+    store.all()
+    store.end(signal.model_copy(update={"ended": to_microseconds(at(3 * MINUTE))}))
+    assert explanation.headline(play.read()) == "Pause the rollout of candidate"  # now it is a restart
 
 
 @pytest.mark.parametrize(

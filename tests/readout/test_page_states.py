@@ -198,7 +198,7 @@ def facts_of(result):
     yield from (milestone.text for milestone in result.timeline.milestones)
     yield from (f"{metric_label(row)} by segment" for row in result.segments_by_metric)
     yield from (format_value(row.value, row) for row in result.metrics)
-    for metric in result.provisional:
+    for metric in live_words.provisional_metrics(result):
         yield from (live_words.provisional_cell(metric, name)[0] for name in result.units)
         yield from live_words.last_seen(metric, result.as_of)
     for _, text in release_words.summary(result.flag_key, result.release):

@@ -77,8 +77,8 @@ BETTER = {"solved": 0.7}
             "Your choice: candidate is better on solved (+10.0 points), but worse on refunds (+10.0 points)",
             (
                 "The gain is solved, at 70.0% against 60.0% (last per unit); the price is refunds, at 20.0% against "
-                '10.0% (last per unit). To accept that price, write "margin: 130%" for the metric refunds in the flag '
-                "file. Otherwise keep control."
+                "10.0% (last per unit). To accept that price, write margin: 130% for refunds in the flag file, and "
+                "deploy it. Then run evidence readout route. Otherwise keep control."
             ),
             id="a guardrail is worse",
         ),

@@ -1,13 +1,18 @@
 """The table "Right now" covers the time since the last change of the split or of a harm."""
 
+import re
+from datetime import UTC, datetime, timedelta
+
 import msgspec
 import numpy as np
 import pytest
 
 from contracts.durations import SECOND
 from contracts.times import to_microseconds
+from readout.live_result import ActivityStep, RecentActivity, RequestSummary
 from readout.observe.live.activity import ActivityReader
 from readout.observe.live.changes import last_change
+from readout.show.web.right_now import right_now_section
 from tests.support.readout.releases import MINUTE, Play, at, split
 
 
@@ -162,3 +167,18 @@ def test_the_step_of_the_charts_follows_the_traffic(tmp_path, minutes, control, 
     assert (activity.step, activity.chart_step) == (60, step)
     charted = [summary.requests for row in activity.chart_steps for summary in row.variations.values()]
     assert sum(charted) == control + candidate
+
+
+@pytest.mark.parametrize(("lake_minutes", "shaded"), [(9, [10.0]), (10, [])])
+def test_the_quiet_after_a_rollback_is_not_incomplete(lake_minutes, shaded):
+    start = datetime(2026, 6, 8, tzinfo=UTC)
+    busy = {"candidate": RequestSummary(60, 0, 0, None, None)}
+    steps = [ActivityStep(start + timedelta(minutes=minute), busy if minute < 3 else {}) for minute in range(10)]
+    activity = RecentActivity(
+        steps=steps,
+        variations=busy,
+        last_request=start + timedelta(minutes=3),
+        complete_through=start + timedelta(minutes=lake_minutes),
+    )
+    html = right_now_section(activity, start + timedelta(minutes=10), ["candidate"])
+    assert [*map(float, re.findall(r'class="incomplete"[^>]* width="([\d.]+)"', html))] == shaded

@@ -41,6 +41,21 @@ def test_a_problem_says_how_many_partitions_lack_a_worker():
     assert assess_health(ChainRecords(reports), NOON).problem.title == "No worker reads 1 of 2 partitions"
 
 
+@pytest.mark.parametrize(
+    ("age", "lag", "title", "fix"),
+    [
+        (20 * SECOND, 0, "A worker has just restarted", "It has read all records"),
+        (150 * SECOND, 7, "A worker has just restarted", "It has 14 records left"),
+        (151 * SECOND, 7, "The workers are behind", "add workers"),
+        (151 * SECOND, 0, "The workers are behind", "but not saved them yet"),
+    ],
+)
+def test_a_restart_is_called_a_restart_until_the_worker_has_had_time_to_catch_up(age, lag, title, fix):
+    report = worker_report(NOON, delay=4 * MINUTE, lag=lag, started_at=NOON - age)
+    problem = assess_health(ChainRecords([report]), NOON).problem
+    assert (problem.title, fix in problem.fix) == (title, True)
+
+
 def rules(age, flag="a", kind="window", **more):
     return RulesReport(flag, kind, NOON - age, since=NOON - DAY, **more)
 

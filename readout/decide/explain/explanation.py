@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
+from contracts.releases.commands import command
 from contracts.releases.steps import Step
 from contracts.releases.summaries import ReleaseSummary
 from contracts.text.formatting import amount, verb_for
@@ -86,7 +87,8 @@ def summary(readout: BaseReadout) -> str:
     if problem := unapproved_traffic(readout):
         return problem.text
     if decided := decided_release(readout):
-        kept = " Data of this test was deleted since; see evidence release history." if is_deleted(readout) else ""
+        history = command("history", readout.flag_key)
+        kept = f" Data of this test was deleted since; see {history}." if is_deleted(readout) else ""
         return describe_decision(decided) + kept
     if rollback := leading_rollback(readout):
         return explain_rollback(readout, rollback)
@@ -129,10 +131,16 @@ def _explain_next_step(readout: BaseReadout) -> str:
 
 
 def brief(readout: BaseReadout) -> str:
-    """Return the first reason for the next step. After a rollback, or without such a reason, return the summary."""
+    """Return the first reason for the next step. After a rollback, or without such a reason, return the summary.
+
+    That a test has ended is no result, so it is the reason only while the test waits for its last values.
+    """
     is_settled = leading_rollback(readout) or decided_release(readout)
     if isinstance(readout, FullReadout) and not (is_guessed(readout) or is_settled or unapproved_traffic(readout)):
+        endings = {reason.text for reason in readout.reasons if reason.rule == "ended" and reason.text}
         sentences = reasons(readout)
+        if readout.next_step != "continue":
+            sentences.sort(key=lambda sentence: sentence.endswith((*endings,)))
         if sentences:
             return sentences[0]
     return summary(readout)

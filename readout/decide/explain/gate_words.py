@@ -4,6 +4,7 @@ import math
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from contracts.releases.commands import flag_command
 from contracts.text.formatting import count_of
 from readout.format import change, join_names, plain
 from readout.result import GateResult, GateStatus, looks_better
@@ -17,7 +18,7 @@ _HEADLINES: Final[Mapping[GateStatus, str]] = {
 
 
 def ask_for_result(flag_key: str) -> str:
-    return f"The offline gate has no result yet: run evidence gate {flag_key} FILE --record."
+    return f"The offline gate has no result yet: run {_record_command(flag_key)}."
 
 
 def headline(result: GateResult) -> str:
@@ -28,7 +29,8 @@ def summary(result: GateResult) -> str:
     """Explain the result, and say what to do next."""
     match result.status:
         case "outdated":
-            return "A route or the gate has changed since the result. Evaluate again, and run evidence gate --record."
+            record = _record_command(result.flag_key)
+            return f"A route or the gate has changed since the result. Evaluate again, and run {record}."
         case "passed":
             sentences = [f"Every score is within its margin, on {count_of(result.cases, 'case')}."]
         case "worse":
@@ -50,6 +52,10 @@ def describe_inputs(result: GateResult) -> Iterator[str]:
         per_case = f"{counts.rows / counts.cases:.3g} per case" + (", averaged" if counts.rows > counts.cases else "")
         faults = f"{counts.errors:,} with an error, {counts.unscored:,} with a missing score"
         yield f"{name}: {count_of(counts.rows, 'row')} for {count_of(counts.cases, 'case')} ({per_case}); {faults}."
+
+
+def _record_command(flag_key: str) -> str:
+    return f"{flag_command('gate --record', flag_key)} FILE"
 
 
 def _explain_open_scores(result: GateResult) -> Iterator[str]:

@@ -6,6 +6,7 @@ Harm must be stopped, a doubt about the data must be fixed or waived, and a trad
 from collections.abc import Iterator, Mapping
 from typing import Final, Literal, get_args
 
+from contracts.releases.commands import command, flag_command
 from contracts.text.formatting import count_of
 from readout.decide.explain.margins import smallest_margin
 from readout.format import change, format_value, join_names, plain, shortlist
@@ -85,8 +86,18 @@ def explain_trade_off(readout: FullReadout, candidate: str) -> Iterator[str]:
     ]
     yield f"The gain is {values[0]}; the price is {join_names(values[1:])}."
 
-    lines = [f'"margin: {smallest_margin(row) or "…"}" for the metric {row.name}' for row in prices]
-    yield f"To accept that price, write {join_names(lines)} in the flag file. Otherwise keep {readout.control}."
+    margins = join_names(f"margin: {smallest_margin(row) or '…'} for {row.name}" for row in prices)
+    edit = f"write {margins} in {readout.decision.file or 'the flag file'}"
+    yield f"To accept that price, {edit}, and {_after_edit(readout)}. Otherwise keep {readout.control}."
+
+
+def _after_edit(readout: FullReadout) -> str:
+    """Say what turns an edit of the flag file into the next step."""
+    if readout.imported:
+        return f"run {readout.imported.repeat_command or 'the import again'}"
+    if readout.release:
+        return f"deploy it. Then run {command('advance', readout.flag_key)}"
+    return f"deploy it. Then run {flag_command('readout', readout.flag_key)}"
 
 
 def describe_accepted_prices(readout: FullReadout) -> list[str]:

@@ -46,7 +46,7 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
     shared = shared_reasons(readout)
     objections = [text for text in _reason_texts(readout, name) if text not in shared]
     codes = {reason.rule for reason in readout.reasons if reason.variation == name}
-    rows = [row for row in readout.metrics if row.variation == name]
+    rows = [row for row in readout.metrics if row.variation == name and not _repeats_gain(readout, row)]
     step = readout.next_steps[name]
 
     if kind_of(readout, name) == "trade_off":
@@ -70,6 +70,13 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
         scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []
         return [*objections, *scoped, _explain_exclusion(readout.exclude)]
     return [*objections, *_describe_metrics(rows, step)]
+
+
+def _repeats_gain(readout: FullReadout, row: MetricRow) -> bool:
+    """Return whether a row is a helper metric's, and the primary metric is better anyway."""
+    own_rows = (other for other in readout.metrics if other.variation == row.variation)
+    has_gain = any(other.role == "primary" and other.verdict == "better" for other in own_rows)
+    return has_gain and row.name in readout.helper_metrics
 
 
 def _explain_exclusion(advice: ExclusionAdvice | None) -> str:

@@ -1,6 +1,5 @@
 """The sentences about the steps of a release plan that are part of a readout. All times are UTC."""
 
-import shlex
 from collections.abc import Mapping
 from typing import Final
 
@@ -72,12 +71,6 @@ def describe_traffic(traffic: SplitTraffic | None) -> str:
     if traffic is None or not traffic.groups:
         return "No exposures yet"
     return "; ".join(map(_describe_group, traffic.groups))
-
-
-def command(arguments: str, flag_key: str) -> str:
-    """Return the command `evidence release ARGUMENTS FLAG`, with the flag's key quoted for a shell."""
-    separator = " --" if flag_key.startswith("-") else ""
-    return f"evidence release {arguments}{separator} {shlex.quote(flag_key)}"
 
 
 def _describe_group(group: GroupTraffic) -> str:

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Final
 
+from contracts.releases.steps import BY_RESPONDER
 from readout.format import clock_time
 from readout.result import STOP_STEPS, BaseReadout
 from signals.responses import RollbackRecord, RollbackStatus
@@ -43,10 +44,13 @@ def stopped_variations(readout: BaseReadout) -> set[str | None]:
 def rollback_headline(rollback: RollbackRecord, now: datetime) -> str:
     """Return the time and status of a rollback, as in "Rolled back at 14:05, verified"."""
     preposition = "at" if rollback.changed_at.date() == now.date() else "on"
-    return _ROLLBACK_HEADLINES[rollback.status].format(f"{preposition} {clock_time(rollback.changed_at, now)}")
+    when = f"{preposition} {clock_time(rollback.changed_at, now)}"
+    if rollback.status == "rolled_back" and rollback.by not in {None, BY_RESPONDER}:
+        return f"Stopped by {rollback.by} {when}, verified"
+    return _ROLLBACK_HEADLINES[rollback.status].format(when)
 
 
 def explain_rollback(readout: BaseReadout, rollback: RollbackRecord) -> str:
-    """Say why a variation was rolled back, and what the responder did."""
+    """Say why a variation was rolled back, and what was done."""
     [signal] = (signal for signal in readout.signals if signal.id == rollback.signal_id)
     return f"{signal.summary}. What was done: {rollback.detail}"

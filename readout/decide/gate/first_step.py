@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from contracts.flags import Contract
+from contracts.releases.commands import command
 from contracts.text.formatting import count_of
 from contracts.times import to_microseconds
 from readout.decide.explain.gate_words import ask_for_result, headline, summary
@@ -34,7 +35,8 @@ def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
 
     too_early = [traffic for traffic in observed.early_traffic if traffic.is_recent and not has_passed_since(traffic)]
     if too_early:
-        to_keep = "run evidence release adopt" if observed.plan else "add its state to the flag file"
+        adopt = command("adopt --why REASON", contract.flag_key)
+        to_keep = f"run {adopt}" if observed.plan else "add its state to the flag file"
         fix = f"Stop that traffic in the flag service. If it is intended, {to_keep}."
         reason = " ".join([*map(_describe_early_traffic, too_early), fix])
         return FirstStep({traffic.variation: "pause" for traffic in too_early}, reason)

@@ -60,7 +60,8 @@ def _before_start(flag: PlannedFlag, readout: BaseReadout) -> Iterator[Obstacle]
         )
     for signal in readout.signals:
         if signal.severity == "severe" and signal.holds_release and signal.ended is not None:
-            yield Obstacle("early", f"A severe issue awaits an acknowledgement: evidence signals ack {signal.id[:8]}.")
+            acknowledge = f"evidence signals ack {signal.id[:8]} --why TEXT"
+            yield Obstacle("early", f"A severe issue awaits an acknowledgement: {acknowledge}.")
 
     gate = next((result for result in readout.gates if result.variation == flag.candidate), None)
     if flag.file.offline_gate and gate is None:

@@ -7,13 +7,13 @@ from msgspec.structs import replace
 
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.flags import load_contract
+from contracts.releases.commands import command
 from contracts.releases.history import last_stage_step
 from contracts.releases.plan import SHARE_DIGITS, StepKind
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import OutageRecord, Split, Step
 from contracts.releases.summaries import summarize_releases
 from readout.decide.explain import explanation
-from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import describe_cleanup, propose_finish, without_orders
 from readout.decide.release.obstacles import Obstacle, find_obstacles
 from readout.decide.release.resumption import describe_evidence, describe_excluded, explain_resumption, may_resume

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Final, get_args
 
 import numpy as np
@@ -25,7 +26,7 @@ from contracts.metrics.request_fields import COST_FIELD, LATENCY_FIELD
 from contracts.times import to_microseconds
 from readout.live_result import ModelHealth, ProtectionStatus, RecentActivity
 from readout.observed import ObservedSignal
-from signals.responses import RollbackRecord
+from signals.responses import MAX_STRAY_REQUESTS, LateRequests, RollbackRecord
 from signals.rule_fit import unnoticed_time
 from signals.rules.kinds import detectors_of
 from signals.unit_values.observing import RANDOMISED_STATES, as_compared
@@ -36,11 +37,14 @@ _THIN_TRAFFIC_TIME: Final = 7 * DAY
 
 
 def rollbacks_in_effect(
-    signals: Iterable[ObservedSignal], records: Mapping[str, RollbackRecord], traffic: TrafficCounts
+    signals: Iterable[ObservedSignal],
+    records: Mapping[str, RollbackRecord],
+    traffic: TrafficCounts,
+    activity: RecentActivity,
 ) -> list[RollbackRecord]:
     """Return each variation's newest rollback, unless the variation was restarted. `signals` has the newest first.
 
-    A restart is a request after the rollback was verified or, without a verification, after its signal has ended.
+    Requests after a verified rollback undo it while its signal is open. After the signal's end, they are a restart.
     """
     newest: dict[str, ObservedSignal] = {}
     for signal in signals:
@@ -48,14 +52,36 @@ def rollbacks_in_effect(
             newest.setdefault(signal.variation, signal)
 
     rollbacks = []
-    for variation, signal in newest.items():
+    for signal in newest.values():
         record = records[signal.id]
-        settled_at = record.status_at if record.status == "rolled_back" else signal.ended
-        last_request = traffic.last[traffic.is_variation(variation)].max(initial=0)
-        was_restarted = settled_at is not None and last_request > to_microseconds(max(settled_at, record.status_at))
+        requests_since = partial(_requests_since, traffic, activity, record)
+        if signal.ended is None:
+            rollbacks.append(record.with_traffic(requests_since))
+            continue
+
+        settled_at = record.status_at if record.status == "rolled_back" else max(signal.ended, record.status_at)
+        was_restarted = requests_since(to_microseconds(settled_at)).requests > MAX_STRAY_REQUESTS
         if not was_restarted:
             rollbacks.append(record)
     return rollbacks
+
+
+def _requests_since(
+    traffic: TrafficCounts, activity: RecentActivity, record: RollbackRecord, since: Instant
+) -> LateRequests:
+    """Count the requests of a rollback's variation after a time: by the minute in the last hour, else by the slot."""
+    variation = str(record.variation)
+    rows = traffic.is_variation(variation) & (traffic.first > since)
+    in_slots = LateRequests(int(traffic.calls[rows].sum()), int(min(traffic.first[rows], default=since)))
+
+    # The step in which the time falls counts too, if the variation was quiet from that step's start until then.
+    quiet_since = to_microseconds(record.last_request) + 1 if record.last_request else since
+    earliest_start = min(max(since - activity.step * SECOND, quiet_since), since)
+    steps = [step for step in activity.steps if to_microseconds(step.at) >= earliest_start]
+    requests = {step.at: step.variations[variation].requests for step in steps if variation in step.variations}
+    if sum(requests.values()) <= in_slots.requests:
+        return in_slots
+    return LateRequests(sum(requests.values()), max(to_microseconds(min(requests)), since))
 
 
 def protection_of(  # noqa: PLR0913 - all that rules depend on

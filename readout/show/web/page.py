@@ -150,13 +150,17 @@ def _comparison_variables(readout: FullReadout, plots: ReleasePlots | None) -> d
     settings = (name for route in readout.routes.variations.values() for name in route.settings)
     part_titles = _TITLES | {f"settings.{name}": name for name in settings}
     unequal_incidents = [check for check in readout.checks if not check.ok and check.name in INCIDENTS]
+    rows, helpers = metric_words.main_rows(readout), metric_words.helper_rows(readout)
     return {
         "several": readout.has_several_candidates,
-        "metrics": [[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
-        "scale": MarginScale(readout.metrics, readout.metrics),
+        "main_rows": rows,
+        "helper_rows": helpers,
+        "scale": MarginScale(rows, rows),
+        "helper_scale": MarginScale(helpers, helpers) if helpers else None,
         "segments": [[*rows] for _, rows in groupby(readout.segments_by_metric, key=lambda row: row.name)],
         "segment_scale": MarginScale(readout.metrics, readout.segments_by_metric),
         "effects": [*_effect_plots(readout, plots)] if plots and readout.compared_state != "internal" else [],
+        "unchecked": [check for check in readout.checks if words.is_unchecked(readout, check)],
         "unequal": [words.CHECKS[check.name].lower() for check in unequal_incidents],
         "changed_verdict": next(_verdicts_changed_by_incidents(readout), None),
         "route_parts": part_titles,

@@ -48,7 +48,7 @@ def right_now_section(
     time = TimeAxis(
         [step.at for step in activity.chart_steps], activity.chart_step, [*variations, *activity.variations]
     )
-    plots = [*_request_plot(activity, time), *_share_plots(activity, time), *_measure_plots(activity, time)]
+    plots = [*_request_plot(activity, time, now), *_share_plots(activity, time), *_measure_plots(activity, time)]
     outage_charts = _fault_charts(activity) if activity.outages else []
     usual_order = [plot.title for plot in plots]
     titles = [*outage_charts, *leading, *usual_order]
@@ -98,14 +98,16 @@ def _fault_charts(activity: RecentActivity) -> list[str]:
     return [_SHARES[field] for field in sorted(highest, key=highest.__getitem__, reverse=True) if highest[field]]
 
 
-def _request_plot(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot]:
+def _request_plot(activity: RecentActivity, time: TimeAxis, now: datetime) -> Iterator[TimePlot]:
     """Yield the chart of requests. It leaves out the newest steps, whose partial counts would look like an outage.
 
-    The step before the newest request is partial too: partitions are saved at different times, and requests take time.
+    The step before the lake's progress is partial too, because requests take time. The time after that progress is
+    shaded. If no worker has reported it, the newest request stands in.
     """
     if activity.last_request is None:
         return
-    complete_until = activity.last_request - timedelta(seconds=activity.chart_step + activity.step)
+    progress = activity.complete_through or activity.last_request
+    complete_until = min(progress, now) - timedelta(seconds=activity.chart_step + activity.step)
     no_requests = dict.fromkeys(activity.variations, 0.0)
     counts = []
     for step, requests in zip(activity.chart_steps, _by_step(activity, attrgetter("requests")), strict=True):
@@ -116,7 +118,7 @@ def _request_plot(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot
             counts.append({})  # draws no point
     highest = max((count for step in counts for count in step.values()), default=0)
     axis = ValueAxis(0, max(highest, MIN_COUNT_AXIS))
-    incomplete_from = next(time.x(step.at) for step in activity.chart_steps if step.at > complete_until)
+    incomplete_from = time.x(progress) if progress < now else None
     yield TimePlot("Requests", axis.ticks(digits), [*time.lines(counts, axis, digits)], incomplete_from=incomplete_from)
 
 

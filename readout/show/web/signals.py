@@ -2,13 +2,16 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from datetime import datetime
+from typing import Final, NamedTuple
 
 from contracts.durations import MINUTE, Duration, Instant
-from contracts.times import parse_time, to_datetime
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.times import parse_time, to_datetime, to_microseconds
 from readout.decide.explain.rollbacks import rollback_headline
 from readout.show import incident_words
 from readout.show import signal_words as words
+from readout.show.incident_words import IncidentEvent
 from readout.show.signal_words import Json
 from readout.show.web.axes import svg_path
 from readout.show.web.site import render
@@ -18,8 +21,20 @@ from signals.signal import Signal
 
 _MAX_LISTED: Final = 100
 
-_SETTLING_TIME: Final = 15 * MINUTE
-"""A chart that ends less than this before now goes on to now, since its newest events may not have been stored."""
+_PIN_WIDTH: Final = 7  # percent, on a phone
+
+
+class _Pin(NamedTuple):
+    """The mark of an incident's event above its chart."""
+
+    number: int
+    kind: str
+    text: str
+    x: float
+    """The position of its line."""
+    left: float = 0
+    shift: float = 0
+    """Close pins stand side by side: they share their `left`, and each is moved by so many widths of a pin."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,17 +82,26 @@ def incidents_page(statuses: Sequence[IncidentStatus], now: Instant) -> str:
     )
 
 
-def incident_page(
-    status: IncidentStatus, signal: Signal, now: Instant, about: Json | str, trace_url: str | None = None
+def incident_page(  # noqa: PLR0913 - the parts of the page
+    status: IncidentStatus,
+    signal: Signal,
+    now: Instant,
+    about: Json | str,
+    trace_url: str | None = None,
+    *,
+    plan: PlannedFlag | None = None,
+    complete_through: datetime | None = None,
 ) -> str:
-    """Return the page of an incident: what to do, where it is, its signals, and what the rule of `signal` measured.
+    """Return the page of an incident: what to do, its course, its signals, and what the rule of `signal` measured.
 
     `about` is the JSON that explains the signal, or else a sentence that says why there is no explanation.
+    `complete_through` is how far the lake was when that JSON was read.
     """
     explanation = {} if isinstance(about, str) else about
     incident = status.incident
     rollback = status.rollback
-    can_restart = rollback is not None and rollback.status != "still_exposed"
+    events = incident_words.list_events(status)
+    chart = _chart(explanation.get("rule"), signal, events, complete_through)
     return render(
         "signal.html",
         "../",
@@ -86,22 +110,26 @@ def incident_page(
         signal=signal,
         rollback=rollback,
         headline=rollback_headline(rollback, to_datetime(now)) if rollback else f"Incident: {incident.subject}",
-        restart=words.how_to_restart(signal.flag_key) if can_restart else None,
+        plan=plan,
+        events=events,
+        pins=_pins(events, chart) if chart else [],
         listed=incident.signals[::-1][:_MAX_LISTED],
         timeline=_Chart(incident.time, min(incident.ended or now, now), top=1),
         end_of=lambda listed: words.describe_end(listed.model_dump(mode="json", include={"time", "ended"}), now),
         now=now,
         about=explanation,
         note="" if explanation else about,
-        chart=_chart(explanation.get("rule"), signal, now),
+        chart=chart,
         trace_url=trace_url,
         words=words,
         incident_words=incident_words,
     )
 
 
-def _chart(rule: RuleBacktest | None, signal: Signal, now: Instant) -> _Chart | None:
-    """Return a chart whose axes cover a rule's curves, its threshold and the signal; None if it has no curves."""
+def _chart(
+    rule: RuleBacktest | None, signal: Signal, events: Sequence[IncidentEvent], complete_through: datetime | None
+) -> _Chart | None:
+    """Return a chart whose axes cover a rule's curves, its threshold and the last event; None without curves."""
     if rule is None or rule["measure"] == "events" or not rule["curves"]:
         return None
     points = [point for curve in rule["curves"] for point in curve["points"]]
@@ -109,8 +137,27 @@ def _chart(rule: RuleBacktest | None, signal: Signal, now: Instant) -> _Chart | 
     values = [point["value"] or 0 for point in points]
     highest = max([1.5 * rule["limit"], *values])  # space above the threshold
     interval = (rule["interval_minutes"] or 0) * MINUTE
-    chart = _Chart(min(times) - interval, max(times), highest if highest > 0 else 1, interval)
-    if not 0 <= now - chart.until + interval < _SETTLING_TIME:
+    until = max([*times, *(to_microseconds(event.at) for event in events)])
+    chart = _Chart(min(times) - interval, until, highest if highest > 0 else 1, interval)
+    if complete_through is None or to_microseconds(complete_through) >= until:
         return chart
-    newest = max((parse_time(point["at"]) for point in points if point["value"] is not None), default=chart.until)
-    return replace(chart, until=max(chart.until, now), incomplete_from=newest - interval)
+    return replace(chart, incomplete_from=max(to_microseconds(complete_through), chart.since))
+
+
+def _pins(events: Sequence[IncidentEvent], chart: _Chart) -> list[_Pin]:
+    """Return the pins of the signals, stops and relapses within a chart, numbered as in the list of events."""
+    groups: list[list[_Pin]] = []
+    for number, event in enumerate(events, 1):
+        x = chart.x(to_microseconds(event.at))
+        if event.kind == "end" or x < 0:
+            continue
+        if not groups or x - groups[-1][-1].x >= _PIN_WIDTH:
+            groups.append([])
+        groups[-1].append(_Pin(number, event.kind, event.text, x))
+
+    pins = []
+    for group in groups:
+        middle = (group[0].x + group[-1].x) / 2
+        left = min(middle, 100 - _PIN_WIDTH * (len(group) - 1) / 2)  # the last pin stays within the chart
+        pins += [pin._replace(left=left, shift=place - (len(group) - 1) / 2) for place, pin in enumerate(group)]
+    return pins

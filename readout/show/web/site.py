@@ -15,6 +15,7 @@ from contracts.text.formatting import amount, count_of
 from contracts.times import to_datetime
 from readout import format as figures
 from readout.show.live_words import ago
+from readout.show.web.links import with_links
 from sinks.pipeline_health import PipelineProblem
 
 _AGE: Final = "<!-- age -->"
@@ -95,4 +96,5 @@ def site_environment() -> Environment:
         amount=amount, count_of=count_of, segment=path_segment, ago=ago, shell=shlex.quote, thousands="{:,}".format
     )
     environment.filters.update(flag_link=flag_link, breakable=breakable, visible=figures.with_visible_spaces)
+    environment.filters.update(with_code=with_links)
     return environment

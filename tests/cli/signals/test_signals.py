@@ -8,7 +8,10 @@ from typing import Final
 
 import pytest
 
+from cli.signals.cli import acknowledge
 from cli.signals.terminal import render_explanation
+from contracts.flags import load_contract
+from contracts.releases.planned_flags import PlannedFlag
 from contracts.times import parse_time
 from operations.demo.traffic import HarmName
 from readout.decide.readout import readout
@@ -29,6 +32,7 @@ from sinks.storage import LocalStorage
 from tests.support.commands import run
 from tests.support.pages import Terminal, docs, exchanges, rehearse
 from tests.support.readout import lakes as experiments
+from tests.support.rehearsal import PLAN
 from tests.support.signals.example import SIGNAL, signal_at
 from tests.support.signals.incidents import BEGIN, CONTRACT, DETECTORS, HARM, MINUTE, Json, history, replayed, written
 from tests.support.terminal import printed
@@ -210,7 +214,10 @@ def test_a_signal_is_explained_after_its_rule_has_changed_kind(healthy: Path) ->
     assert explain_signal(healthy, SIGNAL.model_copy(update=about))["rule"]["limit"] == 10
 
 
-def test_a_signal_that_was_rolled_back_names_the_command_that_restarts_a_plan() -> None:
+@pytest.mark.parametrize("has_plan", [True, False])
+def test_the_advice_of_an_incident_fits_its_flag(has_plan) -> None:
+    text = PLAN.format(key=SIGNAL.flag_key, plan="canary: 5%, test: 14d")
+    plan = PlannedFlag(load_contract(text, "flag.yaml")) if has_plan else None
     at = datetime(2026, 6, 10, tzinfo=UTC)
     rollback = RollbackRecord(
         signal_id=SIGNAL.id, variation="candidate", changed_at=at, status="rolled_back", status_at=at, detail=""
@@ -218,10 +225,26 @@ def test_a_signal_that_was_rolled_back_names_the_command_that_restarts_a_plan() 
     about = dict.fromkeys(("owner", "rule", "query", "incidents"))
     about |= {"signal": SIGNAL.model_dump(mode="json", by_alias=True), "traces": []}
 
-    status = IncidentStatus(incidents_of([SIGNAL])[0], rollbacks={SIGNAL.id: rollback})
-    on_terminal = " ".join(printed(render_explanation(about, SIGNAL.time, rollback=rollback)))
-    for shown in (on_terminal, incident_page(status, SIGNAL, SIGNAL.time, about)):
-        assert f"evidence release advance {SIGNAL.flag_key}" in " ".join(shown.split())
+    for step, record in {"advance": rollback, "stop": None}.items():
+        status = IncidentStatus(incidents_of([SIGNAL])[0], rollbacks={SIGNAL.id: record} if record else {})
+        on_terminal = " ".join(printed(render_explanation(about, SIGNAL.time, rollback=record, plan=plan)))
+        page = incident_page(status, SIGNAL, SIGNAL.time, about, plan=plan)
+        command = f"evidence release {step} {SIGNAL.flag_key}"
+        assert (command in " ".join(on_terminal.split()), f"<code>{command}</code>" in page) == (has_plan, has_plan)
+        assert ("in your flag service" in page) == (step == "advance" and not has_plan)
+
+
+@pytest.mark.slow
+def test_an_acknowledgement_names_its_user_as_a_release_step_does(tmp_path: Path, monkeypatch) -> None:
+    storage = LocalStorage(tmp_path)
+    open_lake(storage, lambda: "lake")
+    SignalStore(storage).add(SIGNAL.model_copy(update={"kind": "severe_issue"}))
+    for name in ("USER", "USERNAME"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("LOGNAME", "ada")
+    monkeypatch.setenv("EVIDENCE_LAKE", str(tmp_path))
+    acknowledge(SIGNAL.id, "a drill")
+    assert SignalStore(storage).reviews()[SIGNAL.id].acknowledgement.by == "ada"
 
 
 @pytest.mark.slow

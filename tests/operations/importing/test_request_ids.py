@@ -2,7 +2,7 @@
 
 import pytest
 
-from operations.importing import names
+from contracts.wire.column_names import call_columns
 from tests.support.pipeline.lab import exposure, outcome, unit_event
 
 pytestmark = pytest.mark.slow
@@ -28,7 +28,7 @@ def test_without_that_column_each_row_is_a_request_and_its_cost_has_the_standard
 
 @pytest.mark.parametrize(("title", "field"), [("total_spend", None), ("spend", None), ("llm_spend", "estimatedCost")])
 def test_a_customers_spending_is_no_cost_of_a_call(title, field):
-    assert names.call_columns([title]) == ({field: title} if field else {})
+    assert call_columns([title]) == ({field: title} if field else {})
 
 
 def test_events_keep_their_request(user):

@@ -72,7 +72,9 @@ def test_the_suggested_margin_accepts_the_price_and_the_page_says_that_it_lacks_
         assert "Otherwise keep control" in lead
         assert (page.locator("svg.worse .allowed").count(), page.is_visible("#newer-file")) == (0, False)
 
-        [margin] = re.findall(r'write "(margin: \S+)" for the metric cost', lead)
+        [margin] = re.findall(r"write (margin: \S+) for cost in \S+/flags/test.yaml", lead)
+        *_, command = page.locator(".lead code").all_inner_texts()
+        assert command == f"evidence import --local {tmp_path}/test.csv --flag=test"
         file = tmp_path / "flags" / "test.yaml"
         file.write_text(file.read_text().replace("goal: decrease", f"goal: decrease, {margin}"))
         page.wait_for_selector("#newer-file:has-text('test.yaml is newer')", timeout=60_000)
@@ -120,7 +122,7 @@ def test_a_ramped_test_gives_the_figures_of_a_spreadsheet(tmp_path):
     solved = [[row["solved"] for row in rows if row["variation"] == name] for name in ("candidate", "control")]
     candidate, control = (sum(values) / len(values) for values in solved)
     with served(tmp_path / "lake") as address:
-        assert f"alike, solved is {candidate:.1%} against {control:.1%}" in computed(f"{address}test").text
+        assert f"over all units, solved is {candidate:.1%} against {control:.1%}" in computed(f"{address}test").text
 
 
 @pytest.mark.nightly

@@ -1,6 +1,8 @@
 """What on-call reads on the pages is current, and agrees with the commands."""
 
+import re
 from datetime import UTC, datetime
+from threading import Event
 
 import pytest
 
@@ -61,12 +63,20 @@ def test_a_late_record_from_kafka_is_counted_in_a_lake_that_has_an_import(tmp_pa
     assert [group.reason for group in DeadLetterCounter(str(tmp_path)).count(lab.now).groups] == ["late"]
 
 
-def test_the_newest_part_of_an_incidents_chart_is_marked_as_incomplete(incident, tmp_path):
+def test_only_the_time_after_the_lakes_progress_is_marked_as_incomplete(incident, tmp_path):
     [grouped] = incidents_of([incident])
     about = explain_incident(tmp_path, grouped, incident)
     end = parse_time(about["rule"]["curves"][0]["points"][-1]["at"])
-    pages = [incident_page(IncidentStatus(grouped), incident, end + age, about) for age in (2 * MINUTE, HOUR)]
-    assert ['<rect class="incomplete"' in page for page in pages] == [True, False]
+    for curve in about["rule"]["curves"]:  # as after a rollback that has disabled the flag
+        curve["points"][-10:] = [point | {"value": None} for point in curve["points"][-10:]]
+
+    def shaded_width(progress):
+        page = incident_page(IncidentStatus(grouped), incident, end, about, complete_through=to_datetime(progress))
+        return [float(width) for width in re.findall(r'class="incomplete" x="[\d.]+" width="([\d.]+)"', page)]
+
+    minutes = len(about["rule"]["curves"][0]["points"])
+    assert shaded_width(end - MINUTE) == [pytest.approx(100 / minutes, abs=0.01)]
+    assert shaded_width(end) == []
 
 
 def test_an_incident_is_explained_anew_after_a_deletion(incident, tmp_path, monkeypatch):
@@ -104,6 +114,37 @@ def test_ids_that_only_look_alike_are_suggested_and_the_manual_accepts_a_slash(t
         for typed in ("jose%CC%81", "jos%E2%80%8B%C3%A9"):
             assert 'href="./?unit=jos%C3%A9"' in get(f"{address}?unit={typed}").text
         assert get(f"{address}docs/alerts/").text == get(f"{address}docs/alerts").text
+
+
+def test_a_trailing_slash_leads_to_the_same_page(incident, tmp_path):
+    paths = ["api/overview", "api/pipeline", f"api/readouts/{incident.flag_key}", f"dead-letters/{incident.flag_key}"]
+    with served(tmp_path, "/evidence") as address:
+        for path in [*paths, f"signals/{incident.id}", "healthz"]:
+            assert get(f"{address}{path}/?owner=kim").status == 200, path
+        assert get(f"{address}dead-letters/unknown/").status == 404
+
+
+def test_an_old_count_of_dead_letters_is_never_the_heading(tmp_path, monkeypatch):
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.5)
+    monkeypatch.setattr("operations.serve.site._COUNT_S", 0.1)
+    lab = lab_on_disk(tmp_path)
+    lab.publish("exposures", exposure("a", 0))
+    lab.checkpoint(lab.reader(), close=False)
+    may_count, count = Event(), DeadLetterCounter.count
+    monkeypatch.setattr(DeadLetterCounter, "count", lambda *arguments: may_count.wait(60) and count(*arguments))
+
+    def heading():
+        return re.search("<h1>(.*?)</h1>", get(f"{address}dead-letters/").text)[1]
+
+    may_count.set()
+    with served(tmp_path) as address:
+        until(lambda: heading().startswith("No dead letters up to "), 60, "the first count")
+        may_count.clear()
+        lab.publish("exposures", *[exposure("b", 0).replace(b"control", b"typo")] * 44)
+        lab.checkpoint(lab.reader(), close=False)
+        until(lambda: heading() == "Waiting for a new count", 10, "the count to be old")
+        may_count.set()
+        until(lambda: heading() == "44 dead letters", 60, "the new count")
 
 
 def test_a_date_of_another_year_has_its_year():
