@@ -268,7 +268,8 @@ def test_an_automatic_expansion_is_held_until_the_fixed_release_has_started_over
         release = RepeatingService(tmp_path, flag, "canary: 10%, test: 3d, automatic: [canary, ab, expand]")
         run_test(is_broken=True)
         assert release.steps[-1] == ("ab", "verified")
-        assert "evidence release stop and evidence release advance" in release.readout().release.next.waits_for
+        restart = "evidence release stop answer-route and evidence release advance answer-route"
+        assert restart in release.readout().release.next.waits_for
 
         release.stop()
         release.respond(1)
