@@ -48,14 +48,15 @@ class _Chart:
     """How long each value holds before its point."""
     incomplete_from: Instant | None = None
     """From this time on, events may still be on their way to the lake."""
+    bottom: float = 0
 
     def x(self, time: Instant) -> float:
         """Return the distance of a time from the left."""
         return round(100 * (time - self.since) / max(self.until - self.since, 1), 2)
 
     def y(self, value: float) -> float:
-        """Return the distance of a value from the top. Values below 0 are drawn at the bottom."""
-        return round(100 * (1 - max(value, 0) / self.top), 2)
+        """Return the distance of a value from the top."""
+        return round(100 * (self.top - value) / (self.top - self.bottom), 2)
 
     def path(self, points: Sequence[Point]) -> str:
         """Return the SVG path of a curve, with gaps where it has no value."""
@@ -136,9 +137,10 @@ def _chart(
     times = [signal.time, *(parse_time(point["at"]) for point in points)]
     values = [point["value"] or 0 for point in points]
     highest = max([1.5 * rule["limit"], *values])  # space above the threshold
+    lowest = min([0, rule["limit"], *values])
     interval = (rule["interval_minutes"] or 0) * MINUTE
     until = max([*times, *(to_microseconds(event.at) for event in events)])
-    chart = _Chart(min(times) - interval, until, highest if highest > 0 else 1, interval)
+    chart = _Chart(min(times) - interval, until, highest if highest > 0 else 1, interval, bottom=lowest)
     if complete_through is None or to_microseconds(complete_through) >= until:
         return chart
     return replace(chart, incomplete_from=max(to_microseconds(complete_through), chart.since))
