@@ -122,6 +122,8 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 	$(BIN)/python -m benchmarks.speed.bad_deploy
 	$(BIN)/python -m benchmarks.speed.deployment --events 50000 --minutes 3
 	$(BIN)/python -m benchmarks.speed.readout_size 300-users 30000-users
+	$(BIN)/python -m benchmarks.speed.repeated_readouts
+	$(BIN)/python -m benchmarks.speed.repeated_readouts returning-users --scale 0.02 --rounds 1
 	$(BIN)/python -m benchmarks.speed.flag_age --weeks 2 13 --minutes 2
 	$(BIN)/python -m benchmarks.speed.many_flags
 	$(BIN)/python -m benchmarks.speed.planned_flags

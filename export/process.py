@@ -24,6 +24,7 @@ from runtime.allocator import releasing_memory
 from runtime.settings import Settings
 from signals.failures import Failures
 from sinks.committing.lineage import newest_manifests
+from unit_metrics.tasks.store_directory import STORE
 
 log = logging.getLogger(__name__)
 
@@ -259,7 +260,10 @@ class ExportProcess:
             self._record()
 
         with self._failures.attempt("follow deletions"):
-            deletions = read_erasure(self._export.lake), last_deletion(newest_manifests(self._export.lake))
+            erasure = read_erasure(self._export.lake)
+            manifests = newest_manifests(self._export.lake)
+            STORE.follow(self._export.lake, manifests)
+            deletions = erasure, last_deletion(manifests)
             if deletions != (self._erasure, self._deleted_at):
                 self._erasure, self._deleted_at = deletions
                 for lane in self.lanes.values():

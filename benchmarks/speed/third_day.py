@@ -78,6 +78,14 @@ class Visits:
                 visits.publish(producer, until)
             producer.flush()
 
+    def add(self, seconds: float) -> None:
+        """Publish the events of the next seconds at once."""
+        producer = self._producer(linger_ms=500)
+        end = self.until + seconds
+        while self.until < end:
+            self.publish(producer, min(self.until + _BATCH_REQUESTS / self._requests_per_second, end))
+            producer.flush()
+
     def go_on(self, seconds: float, *smaller: Visits) -> None:
         """Publish in real time."""
         producer = self._producer(self.linger_ms)

@@ -13,12 +13,12 @@ import pyarrow.compute as pc
 
 from benchmarks.workloads.chat import FLAG
 from benchmarks.workloads.open_events import START, TOPICS, Numbers, as_buffer, event_table
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration
 from contracts.flags import load_contract
 from contracts.wire.columns import EVENT
 from contracts.wire.partitioners import murmur2_partition
 from operations.local_worker import LocalWorker
-from sinks.committing.lineage import open_lake
+from sinks.committing.lineage import newest_manifests, open_lake
 from sinks.formats.segments import with_unit_hashes
 from sinks.storage import open_storage
 from tests.support.pipeline.lab import Lab
@@ -34,22 +34,46 @@ _ATTRIBUTES: Final = pa.array(
 )
 
 
-def fill_with_users(lake: Path, users: int, partitions: int) -> None:
-    """Write the lake through real checkpoints, one partition after the other."""
+def fill_with_users(lake: Path, users: int, partitions: int, active_share: float = 0.4) -> None:
+    """Write the lake through real checkpoints, one partition after the other. A share of users is active each day."""
     storage = open_storage(str(lake))
     open_lake(storage, lambda: "lake")
     everyone = np.arange(users)
     partition_of_user = murmur2_partition(_user_ids(everyone).to_pylist(), partitions)
     for partition in range(partitions):
         writer = Lab(contracts=(CONTRACT,), partition=partition, partitions=partitions).writer(storage)
-        _fill_partition(writer, everyone[partition_of_user == partition], np.random.default_rng(partition))
+        _fill_partition(
+            writer, everyone[partition_of_user == partition], active_share, np.random.default_rng(partition)
+        )
 
 
-def _fill_partition(writer: LocalWorker, users: Numbers, rng: np.random.Generator) -> None:
+def add_calls(lake: Path, users: int, calls: int, duration: Duration, *, has_trouble: bool = False) -> None:
+    """Add the calls of random users after the newest event, with one checkpoint and close in each partition.
+
+    With `has_trouble`, all of control's calls fail, and each partition gets a changed copy of an outcome.
+    """
+    storage = open_storage(str(lake))
+    manifests = newest_manifests(storage)
+    since = max(segment.max_event_time for manifest in manifests for segment in manifest.segments)
+    rng = np.random.default_rng(since)
+    callers = rng.integers(0, users, calls)
+    times = since + np.sort(rng.integers(0, duration, calls))
+    partition_of_call = murmur2_partition(_user_ids(callers).to_pylist(), len(manifests))
+    for manifest in manifests:
+        lab = Lab(contracts=(CONTRACT,), partition=manifest.partition, partitions=len(manifests))
+        is_own = partition_of_call == manifest.partition
+        offsets = manifest.next_offsets
+        events = _events(callers[is_own], times[is_own], offsets, rng)
+        if has_trouble:
+            events = _with_trouble(events, offsets)
+        lab.writer(storage).commit(as_buffer(events, manifest.next_offsets, offsets, int(times[-1]), CONTRACT), "due")
+
+
+def _fill_partition(writer: LocalWorker, users: Numbers, active_share: float, rng: np.random.Generator) -> None:
     """Write the calls of a partition's users, with a close at the end of each day."""
     offsets = dict.fromkeys(TOPICS.values(), 0)
     for day in range(_DAYS):
-        active = users[rng.random(len(users)) < 0.4]
+        active = users[rng.random(len(users)) < active_share]
         callers = rng.permutation(np.repeat(active, rng.integers(1, 8, len(active))))
         times = START + day * DAY + np.sort(rng.integers(0, DAY - _ANSWER_TIME, len(callers)))
         for first in range(0, len(callers), _CALLS_PER_CHECKPOINT):
@@ -59,6 +83,20 @@ def _fill_partition(writer: LocalWorker, users: Numbers, rng: np.random.Generato
             unsaved = as_buffer(events, before, offsets, int(times[part][-1]), CONTRACT)
             closes = part.stop >= len(callers)
             writer.commit(unsaved, "due" if closes else "nothing")
+
+
+def _with_trouble(events: pa.Table, offsets: dict[str, int]) -> pa.Table:
+    """Let control's calls fail. Give the last outcome an ID, and add a copy with the values of the outcome before."""
+
+    def replaced(rows: pa.Table, **columns: object) -> pa.Table:
+        return pa.table({name: columns.get(name, rows[name]) for name in rows.column_names}, rows.schema)
+
+    is_control = pc.equal(events["variation"].cast(pa.string()), "control")
+    events = replaced(events, failed=pc.if_else(events["model_route"].is_valid(), is_control, None))
+    original = replaced(events[-1:], event_id=["copied"])
+    copy = replaced(original, offset=[offsets[TOPICS["outcome"]]], values=events["values"][-2:-1], checksum=[0])
+    offsets[TOPICS["outcome"]] += 1
+    return pa.concat_tables([events[:-1], original, copy])
 
 
 def _user_ids(users: Numbers) -> pa.Array:

@@ -75,6 +75,7 @@ class ComparisonTask:
             experiment=experiment.key,
             open_engine=engine,
             progress=progress,
+            is_repeated=experiment.is_newest,
         )
         return files._replace(cpu=round((time.process_time() - began) * 1_000_000))
 

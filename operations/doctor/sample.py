@@ -39,7 +39,7 @@ from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.call_outcomes import CallOutcomes
 from unit_metrics.kernel.calls import read_checksums
 from unit_metrics.kernel.duplicates import Copies, hash_copies
-from unit_metrics.kernel.request_ids import RequestDoubts
+from unit_metrics.kernel.request_ids import IdForm, RequestDoubts, find_reused
 
 MAX_TOPIC_RECORDS: Final = 500_000  # the most records read per topic; they take about 250 MB of memory
 ANY_FUTURE_US: Final = 100 * 366 * DAY
@@ -271,7 +271,7 @@ class FlagSample:
         calls = self._calls
         rows, attempts = calls.attempts()
         outcomes = CallOutcomes.select(calls, np.flatnonzero(calls.is_needed & ~calls.is_exposure))
-        forms = np.zeros(len(rows), np.uint8)  # they matter only for splitting requests
+        forms = find_reused(attempts.unit, attempts.request_key) * np.uint8(IdForm.REUSED)  # others only split requests
         doubts = RequestDoubts.of(attempts, outcomes, hash_texts(self.rows["trace_id"])[rows], forms)
         return sorted((self._exposures_by_row[row] for row in rows[doubts.is_doubted]), key=attrgetter("time"))
 

@@ -51,7 +51,18 @@ def compute_readout(
     from readout.observe.lake import observe
 
     engine = choose_engine(settings, flag_key, experiment)
-    return readout(observe(settings.lake, flag_key, now, experiment=experiment, open_engine=engine, progress=progress))
+    is_current = experiment is None  # an earlier experiment rarely changes
+    return readout(
+        observe(
+            settings.lake,
+            flag_key,
+            now,
+            experiment=experiment,
+            open_engine=engine,
+            progress=progress,
+            is_repeated=is_current,
+        )
+    )
 
 
 def stored_readout(

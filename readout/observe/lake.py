@@ -45,17 +45,26 @@ def observe(  # noqa: PLR0913 - options
     newer: Contract | None = None,
     open_engine: OpenEngine = LocalEngine,
     progress: Progress = no_progress,
+    is_repeated: bool = False,
 ) -> ObservedRelease:
     """Read the statistics of a flag's current experiment, or of the named earlier experiment.
 
-    `newer` is a flag file that no worker has read. Raises UnknownFlag, UnknownExperiment, and the errors of `connect`.
+    `newer` is a flag file that no worker has read. A readout that `is_repeated` uses the store of this process, if it
+    has one. Raises UnknownFlag, UnknownExperiment, and the errors of `connect`.
     """
 
     def read(reader: SnapshotReader, history: ExperimentHistory) -> ObservedRelease:
         return observe_snapshot(reader, history, now).release
 
     return read_experiment(
-        lake, flag_key, read, experiment=experiment, newer=newer, open_engine=open_engine, progress=progress
+        lake,
+        flag_key,
+        read,
+        experiment=experiment,
+        newer=newer,
+        open_engine=open_engine,
+        progress=progress,
+        is_repeated=is_repeated,
     )
 
 
@@ -75,7 +84,7 @@ def observe_comparison(lake: str, flag_key: str, now: datetime, open_engine: Ope
     def read(reader: SnapshotReader, history: ExperimentHistory) -> ObservedComparison:
         return ObservedComparison.of(observe_snapshot(reader, history, now).release, history)
 
-    return read_experiment(lake, flag_key, read, open_engine=open_engine)
+    return read_experiment(lake, flag_key, read, open_engine=open_engine, is_repeated=True)
 
 
 def observe_checkpoints(lake: str | Path, saved: SavedCheckpoints) -> ObservedRelease:

@@ -14,6 +14,7 @@ from readout.show import metric_words, undecided_words
 from sinks.committing.contract_store import ContractStore
 from tests.support.readout.releases import COST, MINUTE, Play, at, metric, row, said
 from unit_metrics.tasks.engine import LocalEngine
+from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory
 from unit_metrics.views import read_experiment
 from unit_metrics.views.unit_tables import value_rows
 
@@ -285,6 +286,34 @@ def test_a_test_is_planned_from_controls_traffic_with_its_history_and_an_even_sp
     assert plain.units_a_day == pytest.approx(100, rel=0.05)
     assert plain.metrics[0].control == pytest.approx(30, rel=0.15)
     assert with_history.metrics[0].units < plain.metrics[0].units / 3
+
+
+def test_a_repeated_readout_reads_the_history_once_until_a_late_record_changes_it(tmp_path, monkeypatch):
+    directory = StoreDirectory()
+    monkeypatch.setenv(STORE_VARIABLE, str(directory.create()))
+    play = shop(tmp_path)
+    play.send("outcomes", -3, "ada", None, event="order", amount=3)
+
+    def history_after(day):
+        play.expose(day, "ada", "control")
+        play.work()
+
+        def read(reader, history):
+            return (
+                select_population(reader, history, "ab", "control", with_ids=False)
+                .context.histories["revenue"]
+                .values.sum()
+            )
+
+        return read_experiment(play.root, "route", read, is_repeated=True)
+
+    assert history_after(1) == 3
+    with monkeypatch.context() as patched:
+        patched.setattr("unit_metrics.cuped.period._reader_of", lambda *_: pytest.fail("it is read again"))
+        assert history_after(2) == 3
+    play.send("outcomes", -2, "ada", None, event="order", amount=4)
+    assert history_after(3) == 7
+    directory.clear()
 
 
 @pytest.mark.parametrize("has_flag_file", [True, False])

@@ -8,7 +8,7 @@ from contracts.durations import DAY, SECOND
 from unit_metrics.kernel.call_outcomes import TimedOutcomes
 from unit_metrics.kernel.calls import IS_REQUEST_ID, Attempts, CallMark
 from unit_metrics.kernel.event_ids import EventCopies
-from unit_metrics.kernel.request_ids import RequestDoubts, read_id_forms
+from unit_metrics.kernel.request_ids import IdForm, RequestDoubts, find_reused, read_id_forms
 
 TRACE = 2
 UUID, UNIT_ID = "0b8f6c1e-52d4-4c57-9a0e-3f1d2c7b8a90", "7c9e6679-7425-40de-944b-e07fc1f90ae7"
@@ -51,6 +51,7 @@ def doubts_of(attempts, request_id="r1", assignment_unit="user"):
     forms = read_id_forms(
         pa.array([request_id] * len(time)), np.full(len(time), request_id == UNIT_ID), assignment_unit
     )
+    forms |= find_reused(attempts.unit, keys) * np.uint8(IdForm.REUSED)
     return RequestDoubts.of(attempts, outcomes, traces, forms)
 
 

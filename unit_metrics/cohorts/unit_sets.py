@@ -58,7 +58,7 @@ class EntrySet:
         if query.only:  # a single unit fits into one task
             reader, call_counts = reader.for_unit(query.only), [0]
 
-        plan = EntryPlan(history, query, histories or {})
+        plan = EntryPlan(history, query, histories or {}, reader.flag.store)
         parts = zip(reader.parts, call_counts, strict=True)
         tasks = [PartTask[Closable](part, task) for part, call_count in parts for task in plan.tasks_for(call_count)]
         return cls(reader.engine, reader.keep(tasks, "Reading events"), plan.layout)

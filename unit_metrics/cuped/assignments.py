@@ -13,7 +13,7 @@ from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
 from sinks.formats.file_index import flag_tag
 from sinks.snapshot import LakeSnapshot, known_flag_keys, only_partitions
-from unit_metrics.cuped.period import list_all_flags, reader_of
+from unit_metrics.cuped.period import list_all_flags, read_once
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.hashing import hash_ids
 from unit_metrics.lake.record_selection import RecordSelection
@@ -76,7 +76,7 @@ def _read(reader: SnapshotReader, snapshot: LakeSnapshot, span: TimeSpan) -> Ass
     if not snapshot.rows:
         return {}
     read_part = partial(_read_part, span, snapshot.rows // _ROWS_WITHOUT_SAMPLING + 1)
-    return _merge(reader_of(reader, snapshot).stream(read_part))
+    return read_once(reader, snapshot, "assignments", lambda files: _merge(files.stream(read_part)))
 
 
 def _merge(parts: Iterable[Mapping[tuple[str, str], Integers]]) -> Assignments:

@@ -1,5 +1,6 @@
 """Selects the time before a release, and the files of all flags from such a time."""
 
+from collections.abc import Callable
 from dataclasses import replace
 
 from contracts.durations import Instant
@@ -9,6 +10,7 @@ from sinks.storage import open_storage
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import ROWS_PER_PART, LakePart, SnapshotReader
+from unit_metrics.tasks.store import key_of
 
 
 def end_of_history(history: ExperimentHistory) -> Instant | None:
@@ -29,8 +31,21 @@ def list_all_flags(reader: SnapshotReader, span: TimeSpan, *further_tables: str)
     return snapshot_of_all_flags(open_storage(reader.flag.location), reader.flag.snapshot, span, tables)
 
 
-def reader_of(reader: SnapshotReader, snapshot: LakeSnapshot) -> SnapshotReader:
-    """Return a reader whose tasks read the records of a snapshot from `list_all_flags`."""
+def read_once[Result](
+    reader: SnapshotReader, snapshot: LakeSnapshot, inputs: object, read: Callable[[SnapshotReader], Result]
+) -> Result:
+    """Call a function with a reader of a snapshot from `list_all_flags`. `inputs` are all else that it depends on.
+
+    A repeated readout reuses the result until the snapshot has other files, as after a late record.
+    """
+    store = reader.flag.store
+    if store is None:
+        return read(_reader_of(reader, snapshot))
+    key = key_of(inputs, snapshot.selection, snapshot.files, [segment for _, segment in snapshot.segments])
+    return store.remember(key, lambda: read(_reader_of(reader, snapshot)))
+
+
+def _reader_of(reader: SnapshotReader, snapshot: LakeSnapshot) -> SnapshotReader:
     whole = LakePart(reader.flag.location, snapshot).select(snapshot.selection)
     has_same_partitions = snapshot.generation == 1
     parts = group_partitions(whole.snapshot, ROWS_PER_PART) if has_same_partitions else [whole.snapshot]

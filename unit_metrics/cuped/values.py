@@ -26,7 +26,7 @@ from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import is_run_start, map_lookup, to_microseconds
 from sinks.snapshot import known_flag_keys
 from sinks.sql_text import literal, quote_identifier, string_list
-from unit_metrics.cuped.period import list_all_flags, reader_of
+from unit_metrics.cuped.period import list_all_flags, read_once
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK, estimate_bytes, mark_duplicates
 from unit_metrics.entries.passes import ChunkPasses
 from unit_metrics.entries.reading_rows import ReadingConverter
@@ -80,7 +80,7 @@ def span_of_history(contract: Contract, until: Instant) -> TimeSpan:
 def read_histories(reader: SnapshotReader, contract: Contract, until: Instant) -> UnitHistories:
     """Return the histories that end at a time."""
     metrics = [metric for metric in contract.plain_metrics if metric.history_us]
-    parts: list[UnitHistories] = []
+    parts = []
     if of_tables := [metric for metric in metrics if metric.table]:
         parts += reader.undivided.map(partial(_read_tables, of_tables, until))
 
@@ -89,7 +89,7 @@ def read_histories(reader: SnapshotReader, contract: Contract, until: Instant) -
         snapshot = list_all_flags(reader, span, "unit_events")
         if snapshot.rows:
             task = _HistoryTask(contract, of_events, span, sorted(known_flag_keys(snapshot.manifests)))
-            parts += chain(*reader_of(reader, snapshot).map(task, "Reading history"))
+            parts += read_once(reader, snapshot, task, lambda files: [*chain(*files.map(task, "Reading history"))])
 
     names = dict.fromkeys(name for part in parts for name, history in part.items() if len(history.units))
     return {name: UnitHistory.combine(part[name] for part in parts if name in part) for name in names}

@@ -156,7 +156,7 @@ def describe_calls(
     for route, window in routes:
         ran_route = calls["routes"] & (1 << route) > 0
         ran = own = _percentages(entry_windows.ranges(window), ran_route, roles)
-        if roles.drifted.any():
+        if is_drifted.any():
             own = _percentages(entry_windows.ranges(window), ran_route & ~is_drifted, roles)
         columns |= {f"ran_{route}_{window}": ran, f"kept_{route}_{window}": own}
     return columns
@@ -246,7 +246,8 @@ def _percentages(ranges: EventRanges, ran_route: Booleans, roles: CallRoles) -> 
     if not served.all():
         ran = np.where(served > 0, ran, ranges.count(ran_route))
         served = np.where(served > 0, served, ranges.sizes)
-    return np.rint(100.0 * ran / served).astype(np.uint8)
+    # The sum has a rounding error from the calls of other units, which must not decide how 12.5 is rounded.
+    return np.rint((100.0 * ran / served).round(5)).astype(np.uint8)
 
 
 def _as_bytes(counts: npt.NDArray[np.integer]) -> npt.NDArray[np.uint8]:

@@ -3,6 +3,8 @@
 A *recount* gives the samples of a second reading: it counts the first scope under another assumption, such as that
 all bills are copies. Only the units that the assumption changes are computed again. They get further entries, which
 are only in the recount's scope. Each other unit's entry in the first scope joins that scope as it is.
+
+A unit's entries must not depend on other units, nor on the query's times in any other way than `changed_units` says.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -65,7 +67,7 @@ class EntryComputer:
     """The variation index and the metric window of each `ran_…` column, which says how often a route ran."""
 
     def __call__(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
-        """Return the entries of some units, given all their rows."""
+        """Return the entries of some units, given all their rows. The calls must be `with_reused_ids`."""
         longest_window = self._window.maximum
         checked_calls = CheckedEvents.of_calls(all_calls, longest_window)
         corrected = self.readings.correct(all_readings, longest_window)

@@ -26,12 +26,12 @@ from unit_metrics.entries.entry_query import ID_RECOUNTS
 from unit_metrics.entries.reading_rows import UNMATCHED
 from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import OutcomePreference
-from unit_metrics.kernel.calls import IS_REQUEST_ID, CallMark
+from unit_metrics.kernel.calls import IS_REQUEST_ID, CallMark, Codes
 from unit_metrics.kernel.event_ids import EventCopies
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, first_rows
-from unit_metrics.kernel.request_ids import IdForm, RequestDoubts
+from unit_metrics.kernel.request_ids import IdForm, RequestDoubts, find_reused
 
 IdField = Literal["eventId", "userRequestId", "traceId", "version", "moved"]
 ID_FIELDS: Final[Sequence[IdField]] = get_args(IdField)
@@ -169,17 +169,24 @@ class CheckedRequests(NamedTuple):
         return _as_integers(self.calls.table["unit"].take(self.calls.rows[self.is_doubted]))
 
 
+def find_reused_ids(units: Codes, request_keys: Integers, marks: Codes) -> Booleans:
+    """Return which calls of a chunk have a request ID that another of its units has too.
+
+    A constant or a turn's number is frequent enough to repeat in each chunk.
+    """
+    return find_reused(units, request_keys * ~(CallMark.EVALUATION | CallMark.OFFLINE).is_in(marks))
+
+
+def with_reused_ids(calls: pa.Table, is_reused: Booleans) -> pa.Table:
+    """Add the result of `find_reused_ids` to calls. All else in a unit's entries depends only on its own rows."""
+    return with_columns(calls, id_form=calls["id_form"].to_numpy() | is_reused * np.uint8(IdForm.REUSED))
+
+
 def recount_rows(
     calls: CheckedEvents, readings: CheckedEvents, units: Integers
 ) -> Iterator[tuple[Sequence[str], pa.Table, pa.Table]]:
     """Yield the names of some `ID_RECOUNTS`, with the calls and the readings that these units have in them."""
-    keys = calls.rows["request_key"].to_numpy()
-    is_recounted = has_unit(calls.rows, units)
-    is_reused = np.isin(keys[is_recounted], keys[~is_recounted])
     calls, readings = calls.of_units(units), readings.of_units(units)
-    forms = calls.rows["id_form"].to_numpy() | is_reused * np.uint8(IdForm.REUSED)
-    calls = replace(calls, rows=with_columns(calls.rows, id_form=forms))
-
     if not (calls.is_different.any() or readings.is_different.any()):
         yield ID_RECOUNTS, calls.recount(), readings.recount()
         return

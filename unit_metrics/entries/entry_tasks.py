@@ -5,34 +5,37 @@ of the unit. Each of its slices then scans the whole part, so a large flag is re
 """
 
 from collections.abc import Iterator
-from contextlib import closing
-from dataclasses import dataclass
-from functools import cached_property, partial
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
+from functools import cached_property
 from itertools import product
 from typing import Final
 
 import pyarrow as pa
 
-from contracts.errors import StorageUnavailable
 from contracts.metrics.windows import MetricWindow
 from sinks.committing.manifest import merge_ranges
 from unit_metrics.entries.call_rows import CallConverter
-from unit_metrics.entries.chunks import CALLS_PER_CHUNK, as_dropped, estimate_bytes
+from unit_metrics.entries.changed_units import ChangedUnits, without_times
+from unit_metrics.entries.chunks import CALLS_PER_CHUNK, estimate_bytes
 from unit_metrics.entries.computing import EntryComputer
+from unit_metrics.entries.doubted_ids import find_reused_ids, with_reused_ids
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.findings import FindingBits
 from unit_metrics.entries.passes import ChunkPasses
 from unit_metrics.entries.reading_rows import ReadingConverter
 from unit_metrics.entries.routes import CallClassifier
+from unit_metrics.entries.row_reader import RowReader
+from unit_metrics.entries.stored_rows import StoredPart
 from unit_metrics.entries.unit_histories import UnitHistories, with_histories
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.metrics import MetricGroup, group_by_source
 from unit_metrics.lake.records import LakeRecords
-from unit_metrics.lake.warehouse_views import errors_by_metric
 from unit_metrics.tasks.scratch import ScratchBlocks
+from unit_metrics.tasks.store import ReadoutStore, StoreUnusable
 
 CALLS_PER_SLICE: Final = 20_000_000
 """The events of this many calls take up to 4 GB in the scratch file of a running task."""
@@ -50,34 +53,37 @@ class EntryTask:
     chunk_bytes: int
     """An estimate of a chunk's size in the scratch files."""
     histories: UnitHistories
+    store: ReadoutStore | None = None
 
     def __call__(self, records: LakeRecords) -> ScratchBlocks[EntryTable]:
-        read_rows = partial(self._read_rows, records)
-        passes = ChunkPasses(self.calls.schema, self.readings.schema, read_rows, self.compute)
+        # The calls of a customer, and those of the lake formats 1 and 2, depend on the records of other files.
+        is_storable = self.units.is_whole_part and not (self.layout.query.unit or self.calls.has_old_events)
+        if self.store and is_storable and records.has_pieces:
+            with suppress(StoreUnusable):
+                return self._compute_changed(self.store, records)
+        return self._compute_all(records)
+
+    def _compute_changed(self, store: ReadoutStore, records: LakeRecords) -> ScratchBlocks[EntryTable]:
+        timeless = replace(self.calls, query=without_times(self.calls.query))
+        reader = RowReader(timeless, self.readings, records, self.units)
+        part = StoredPart.open(store, reader, self.chunk_bytes * self.units.chunk_count)
+        return self._as_blocks(ChangedUnits(store, part, self.compute).run(self.units))
+
+    def _compute_all(self, records: LakeRecords) -> ScratchBlocks[EntryTable]:
+        def read_rows(units: UnitSlice) -> Iterator[pa.RecordBatch]:
+            return RowReader(self.calls, self.readings, records, units).read_all()
+
+        passes = ChunkPasses(self.calls.schema, self.readings.schema, read_rows, self._compute_chunk)
         with closing(passes.run(self.units, self.chunk_bytes)) as entries:
-            joined = (with_histories(chunk, self.histories, self.layout.metric_columns) for chunk in entries)
-            return ScratchBlocks(into_blocks(joined, self.layout))
+            return self._as_blocks(entries)
 
-    def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
-        """Yield the calls and the readings of some units."""
-        convert_exposures = self.calls.for_slice(records, units)
-        for read, is_dropped in ((records.read, False), (records.read_duplicates, True)):
-            for selection, rows in read(self.calls.selection, self.readings.selection):
-                is_exposure = "exposure" in selection.kinds
-                converted = convert_exposures(rows) if is_exposure else self.readings.convert_events(rows, units)
-                yield as_dropped(converted) if is_dropped else converted
+    def _as_blocks(self, entries: Iterator[pa.Table]) -> ScratchBlocks[EntryTable]:
+        joined = (with_histories(chunk, self.histories, self.layout.metric_columns) for chunk in entries)
+        return ScratchBlocks(into_blocks(joined, self.layout))
 
-        yield from map(convert_exposures, self.calls.read_facts(records))
-        yield from self.readings.read_other_sources(records, units)
-        self._check_tables_were_read(records)
-
-    def _check_tables_were_read(self, records: LakeRecords) -> None:
-        """Raise StorageUnavailable if a table failed only in this task. The slice would seem to have no rows in it."""
-        metrics = [column.metric for source in self.readings.sources if source.table for column in source.columns]
-        errors = errors_by_metric(records.connection, metrics) if metrics else {}
-        for metric, error in errors.items():
-            if metric not in self.layout.query.unreadable_metrics:
-                raise StorageUnavailable(f"the table of the metric {metric} was read only in part: {error}")
+    def _compute_chunk(self, calls: pa.Table, readings: pa.Table) -> pa.Table:
+        is_reused = find_reused_ids(*(calls[name].to_numpy() for name in ("unit", "request_key", "marks")))
+        return self.compute(with_reused_ids(calls, is_reused), readings)
 
 
 @dataclass(frozen=True)
@@ -87,6 +93,7 @@ class EntryPlan:
     history: ExperimentHistory
     query: EntryQuery
     histories: UnitHistories
+    store: ReadoutStore | None = None
 
     @cached_property
     def layout(self) -> EntryLayout:
@@ -111,6 +118,7 @@ class EntryPlan:
                 compute=EntryComputer(self.query, self._reading_converter, self._windows, counted_routes),
                 chunk_bytes=self._estimate_bytes(call_count // slice_count // chunk_count + 1),
                 histories=self.histories,
+                store=self.store,
             )
 
     def _estimate_bytes(self, call_count: int) -> int:

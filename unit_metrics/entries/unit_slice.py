@@ -31,6 +31,11 @@ class UnitSlice(NamedTuple):
     def chunk_of(self, units: Hashes) -> Hashes:
         return np.asarray((units >> 32) * self.chunk_count >> 32, np.uint64)
 
+    def limits_of(self, chunk: int) -> tuple[np.uint64, np.uint64]:
+        """Return the lowest and the highest hash of a chunk."""
+        first, end = (-(-(number << 32) // self.chunk_count) << 32 for number in (chunk, chunk + 1))
+        return np.uint64(first), np.uint64(end - 1)
+
     def contains(self, units: Hashes) -> Booleans:
         if self.only is not None:
             return np.asarray(units == hash_ids(pa.array([self.only])))

@@ -1,6 +1,6 @@
 """Counts what a flag's events contain, in one task per part of the snapshot. The counts plan all later tasks."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple, Self
@@ -22,6 +22,7 @@ from unit_metrics.lake.metrics import EventName
 from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.tasks.store import ReadoutStore, key_of
 from unit_metrics.tasks.summaries import Extent, merge_all
 
 _FLAGLESS_EVENTS: Final = f"""
@@ -33,15 +34,9 @@ _FLAGLESS_EVENTS: Final = f"""
     GROUP BY ALL
 """  # noqa: S608 - our own constants
 
-_MILDER_CHECKS: Final = """
-    SELECT DISTINCT guardrail
-    FROM (
-        SELECT kind, guardrail, severity FROM source.records WHERE flag_key = ?
-        UNION ALL
-        SELECT kind, guardrail, severity FROM unit_events
-    )
-    WHERE kind = 'guardrail' AND severity <> 'severe'
-"""
+_MILDER_FLAGLESS_CHECKS: Final = (
+    "SELECT DISTINCT guardrail FROM unit_events WHERE kind = 'guardrail' AND severity <> 'severe'"
+)
 
 
 class EventCounts(NamedTuple):
@@ -61,6 +56,14 @@ class ClosedWindows(NamedTuple):
 
     last_end: Instant
     last_call: Instant
+
+
+class _RecordCounts(NamedTuple):
+    """The counts of some events with a flag."""
+
+    calls: list[pa.RecordBatch]
+    events: dict[EventName, EventCounts]
+    milder_checks: set[str]
 
 
 class _PartSurvey(NamedTuple):
@@ -91,7 +94,8 @@ class FlagSurvey:
     def read(cls, reader: SnapshotReader, contract: Contract, named_settings: Iterable[str]) -> Self:
         """Count a flag's rows. `named_settings` are the route settings that any version of its flag file names."""
         traffic_query = TrafficQuery.of(reader.metadata, contract.flag_key, named_settings)
-        parts = reader.map(partial(_survey_part, traffic_query, contract.attributes is None), "Reading traffic")
+        survey_part = partial(_survey_part, traffic_query, contract.attributes is None, reader.flag.store)
+        parts = reader.map(survey_part, "Reading traffic")
 
         events = merge_all(part.events for part in parts)
         tables = [metric.table for metric in contract.plain_metrics if metric.table]
@@ -127,28 +131,57 @@ class FlagSurvey:
 def _survey_part(
     traffic_query: TrafficQuery,
     with_attributes: bool,  # noqa: FBT001 - bound by `partial`
+    store: ReadoutStore | None,
     records: LakeRecords,
 ) -> _PartSurvey:
     flag_key = traffic_query.flag_key
-    event_selection = RecordSelection(flag_key, OUTCOME_KINDS, ["event_time", *NAME_COLUMNS])
-    call_counts = []
-    event_counts = [*_count_flagless_events(records.tables)] if records.has_files("unit_events") else []
-    for selection, rows in records.read(traffic_query.selection, event_selection):
-        if selection is event_selection:
-            event_counts += _count_events(rows)
-        else:
-            call_counts.append(traffic_query.count(rows))
+    if store and records.has_pieces:
+        counts = [
+            store.remember(
+                key_of(traffic_query, piece.counted_identity), partial(_count, traffic_query, piece.read_counted)
+            )
+            for piece in records.pieces()
+        ]
+    else:
+        counts = [_count(traffic_query, records.read)]
 
-    events = merge_all([{}, *event_counts])
-    has_guardrails = any(kind == "guardrail" for kind, _ in events)
-    milder_checks = records.connection.execute(_MILDER_CHECKS, [flag_key]).fetchall() if has_guardrails else []
+    events = [each.events for each in counts]
+    milder_checks = [name for each in counts for name in each.milder_checks]
+    if records.has_files("unit_events"):
+        events += _count_flagless_events(records.tables)
+        milder_checks += [name for (name,) in records.tables.sql(_MILDER_FLAGLESS_CHECKS).fetchall()]
     return _PartSurvey(
-        traffic=traffic_query.finish_part(call_counts, records),
-        events=events,
-        milder_checks=[name for (name,) in milder_checks],
+        traffic=traffic_query.finish_part([batch for each in counts for batch in each.calls], records),
+        events=merge_all([{}, *events]),
+        milder_checks=milder_checks,
         closed=[*_describe_closed_windows(flag_key, records)],
         attributes=sketch_attributes(flag_key, records) if with_attributes else {},
     )
+
+
+def _count(
+    traffic_query: TrafficQuery, read: Callable[..., Iterable[tuple[RecordSelection, pa.RecordBatch]]]
+) -> _RecordCounts:
+    event_selection = RecordSelection(traffic_query.flag_key, OUTCOME_KINDS, ["event_time", "severity", *NAME_COLUMNS])
+    call_counts = []
+    event_counts: list[dict[EventName, EventCounts]] = [{}]
+    milder_checks = set[str]()
+    for selection, rows in read(traffic_query.selection, event_selection):
+        if selection is event_selection:
+            event_counts += _count_events(rows)
+            milder_checks.update(_find_milder_checks(rows))
+        else:
+            call_counts.append(traffic_query.count(rows))
+    return _RecordCounts(call_counts, merge_all(event_counts), milder_checks)
+
+
+def _find_milder_checks(events: pa.RecordBatch) -> list[str]:
+    if events["severity"].null_count == len(events):
+        return []
+    is_milder = DictionaryColumn.encode(events["severity"]).where(lambda severity: severity not in {None, "severe"})
+    is_milder &= DictionaryColumn.encode(events["kind"]).where(lambda kind: kind == "guardrail")
+    names: list[str] = events["guardrail"].filter(is_milder).unique().to_pylist()
+    return names
 
 
 def _describe_closed_windows(flag_key: str, records: LakeRecords) -> Iterator[ClosedWindows]:

@@ -26,6 +26,7 @@ from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats, hash_rows, is_set, max_by_group, unit_time_keys
 from unit_metrics.kernel.call_outcomes import TimedOutcomes, durations
 from unit_metrics.kernel.calls import IS_REQUEST_ID, NO_KEY, Attempts, CallMark, Codes, keys_of_parts
+from unit_metrics.kernel.duplicates import find_repeated
 from unit_metrics.kernel.grouping import MAX_PAUSE, MAX_UNMEASURED_PAUSE, find_shared_keys
 
 MAX_REST: Final = HOUR
@@ -42,7 +43,7 @@ class IdForm(IntFlag):
     UNIT_ID = 2
     """It equals the unit's ID."""
     REUSED = 4
-    """A unit outside of the attempts at hand has it too."""
+    """Another unit has it too; see `find_reused`."""
 
     def is_in(self, forms: Codes) -> Booleans:
         return forms & self.value > 0
@@ -53,6 +54,20 @@ def read_id_forms(request_ids: pa.Array, is_unit_id: Booleans, assignment_unit: 
     is_random = is_set(pc.match_substring_regex(request_ids.cast(pa.string()), _RANDOM_ENDING))
     is_unit_id = is_unit_id & (assignment_unit != "request")
     return (is_random * IdForm.RANDOM.value | is_unit_id * IdForm.UNIT_ID.value).astype(np.uint8)
+
+
+def find_reused(units: Codes, request_keys: Integers) -> Booleans:
+    """Return which attempts have a request ID that an attempt of another unit has too."""
+    is_reused = np.zeros(len(units), bool)
+    rows = np.flatnonzero(request_keys & IS_REQUEST_ID)
+    rows = rows[find_repeated(request_keys[rows])]
+    rows = rows[np.argsort(request_keys[rows])]
+
+    starts_key = is_run_start(request_keys[rows])
+    key = np.cumsum(starts_key) - 1
+    is_of_other_unit = units[rows] != units[rows[starts_key]][key]
+    is_reused[rows] = np.bincount(key, is_of_other_unit)[key] > 0
+    return is_reused
 
 
 @dataclass(frozen=True)
@@ -79,7 +94,7 @@ class RequestDoubts:
 
         has_long_rest = gaps.in_same_key(gaps.is_long_rest)
         has_rest = gaps.in_same_key(gaps.is_rest)
-        is_reused = gaps.in_same_key(gaps.find_reused(attempts) | (gaps.is_rest & IdForm.REUSED.is_in(forms[rows])))
+        is_reused = gaps.in_same_key(gaps.is_rest & IdForm.REUSED.is_in(forms[rows]))
         is_interrupted = has_long_rest | gaps.in_same_key(gaps.find_overtaken(attempts))
         is_conversation = has_rest & ~gaps.in_same_key(gaps.is_quick_step)
         # A trace without a request ID is split at its pauses anyway, once an answer is followed by a pause.
@@ -134,23 +149,6 @@ class _Gaps:
             before_rest = starts.searchsorted(unit_time_keys(resumed.unit, self._idle_since[self.is_rest]), "right")
             is_overtaken[self.is_rest] = starts.searchsorted(unit_time_keys(resumed.unit, resumed.time)) > before_rest
         return is_overtaken
-
-    def find_reused(self, all_attempts: Attempts) -> Booleans:
-        """Mark the attempts after a rest whose request key another unit also uses.
-
-        A readout sees the units in slices. A constant or a turn's number is frequent enough to repeat in each slice.
-        """
-        is_reused = self.is_rest.copy()
-        if is_reused.any():
-            keys, key_of_rest = np.unique(self.attempts.request_key[self.is_rest], return_inverse=True)
-            key_of_attempt = keys.searchsorted(all_attempts.request_key).clip(max=len(keys) - 1)
-            has_key = keys[key_of_attempt] == all_attempts.request_key
-
-            any_unit = np.empty(len(keys), np.int64)
-            any_unit[key_of_rest] = self.attempts.unit[self.is_rest]
-            is_of_other_unit = has_key & (all_attempts.unit != any_unit[key_of_attempt])
-            is_reused[self.is_rest] = np.bincount(key_of_attempt, is_of_other_unit)[key_of_rest] > 0
-        return is_reused
 
 
 def _latencies(attempts: Attempts, outcomes: TimedOutcomes) -> Floats:

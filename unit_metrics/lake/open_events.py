@@ -44,11 +44,16 @@ class OpenEvents:
 
     def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         """Yield some columns of `MARKED_COLUMNS`."""
-        for segment in self.rows.segments():
-            is_open = self._mark(segment)
+        for segment, is_open in self.marked_segments():
+            first = 0
             for rows in segment.read([name for name in names if name != _IS_OPEN.name]):
-                yield rows.append_column(_IS_OPEN, is_open[: len(rows)]).select(names)
-                is_open = is_open[len(rows) :]
+                yield rows.append_column(_IS_OPEN, is_open.slice(first, len(rows))).select(names)
+                first += len(rows)
+
+    def marked_segments(self) -> Iterator[tuple[QueryableSegment | SmallSegments, pa.BooleanArray]]:
+        """Yield each segment, and which of its events are open."""
+        for segment in self.rows.segments():
+            yield segment, self._mark(segment)
 
     def mark_all(self) -> None:
         """Find the open events of all segments now, so that `read` never calls `read_decided`."""

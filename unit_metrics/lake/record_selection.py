@@ -21,6 +21,9 @@ from unit_metrics.lake.hashing import hash_ids
 OUTCOME_KINDS: Final[tuple[Kind, ...]] = ("outcome", "guardrail")
 """The kinds of event that say what came of a call."""
 
+ROW_NUMBER: Final = "row_number"
+"""The position of an event in its segment. If stored rows have this column, their selected events keep it."""
+
 
 @dataclass(frozen=True, slots=True)
 class RecordSelection:
@@ -49,7 +52,8 @@ class RecordSelection:
         if not is_selected.any():
             return None
 
-        events = filter_batch(rows.select(self._kept_columns), is_selected)
+        names = [*self._kept_columns, *{ROW_NUMBER}.intersection(rows.column_names)]
+        events = filter_batch(rows.select(names), is_selected)
         if "copy" not in self.columns:
             return events
         return events.append_column("copy", pa.array(hash_copies(events, hash_ids).view(np.uint64)))

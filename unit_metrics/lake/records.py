@@ -6,14 +6,17 @@ DuckDB evaluates an expression once per row. With dictionary codes, a readout ev
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import starmap
 from typing import Final
 
 import duckdb
+import numpy as np
 import pyarrow as pa
 
 from contracts.durations import Instant
 from contracts.wire.markers import VERSION_MARKER
+from sinks.committing.manifest import FileRef
 from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.query_streams import stream_batches
@@ -28,7 +31,9 @@ from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translated_file_errors
 from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.open_events import OpenEvents
-from unit_metrics.lake.record_selection import RecordSelection, keep_selected_times
+from unit_metrics.lake.pieces import PieceEvents, RecordPiece, group_files
+from unit_metrics.lake.record_selection import ROW_NUMBER, RecordSelection, keep_selected_times
+from unit_metrics.lake.segment_rows import QueryableSegment, SmallSegments
 from unit_metrics.lake.table_files import ColumnsByKind, TableFileReader
 
 SMALL_FILE_ROWS: Final = 10_000
@@ -112,6 +117,24 @@ class LakeRecords(LakeSource):
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
             yield from self._select_events(selections, filter_batch(rows, _is_duplicate(rows)), "event_time")
 
+    @property
+    def has_pieces(self) -> bool:
+        """Whether each file's events can be read on their own, and are the same as in any other snapshot."""
+        return not (self.snapshot.end_offsets or self._may_lack_keys())
+
+    def pieces(self) -> Iterator[RecordPiece]:
+        """Yield the events of `read` and `read_duplicates` in pieces. It requires `has_pieces`."""
+        selection = self.snapshot.selection
+        times = selection if selection and selection.closed_at is not None else None
+        with translated_file_errors(self.location):
+            for segment, is_open in self._open_events.marked_segments():
+                identity = times, self.snapshot.generation, segment.identity
+                yield RecordPiece(identity, len(is_open), partial(self._read_segment, segment), to_mask(is_open))
+
+        for files in group_files(file for file in self.snapshot.files if file.table in DECIDED_TABLES):
+            identity_of_files = times, [(file.name, file.size, file.crc32) for file in files]
+            yield RecordPiece(identity_of_files, sum(file.rows for file in files), partial(self._read_files, files))
+
     def query(self, sql: str) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a query of the views. It starts when the first batch is requested."""
         yield from stream_batches(self.connection.sql(sql), BATCH_ROWS)
@@ -166,9 +189,6 @@ class LakeRecords(LakeSource):
     def _read_stored(self, selections: Sequence[RecordSelection]) -> Iterator[tuple[pa.RecordBatch, str]]:
         """Yield batches of the open, the joined and the unjoined events, each with the name of its `dated_at`."""
         columns = sorted({name for selection in selections for name in selection.stored_columns("event_time")})
-        by_kind: ColumnsByKind = {
-            kind: selection.stored_columns("window_start") for selection in selections for kind in selection.kinds
-        }
 
         # Segments come first, because workers replace them soonest. A read of missing files then fails early.
         have_ids = "event_id" in columns
@@ -178,10 +198,32 @@ class LakeRecords(LakeSource):
                 yield rows, "event_time"
         self.index.open_events_have_ids |= have_ids
 
-        for rows in combine_batches(self._read_table("events", by_kind)):
+        for rows in combine_batches(self._read_table("events", _columns_by_kind(selections))):
             yield rows, "window_start"
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
             yield filter_batch(rows, ~_is_duplicate(rows)), "event_time"
+
+    def _read_segment(
+        self, segment: QueryableSegment | SmallSegments, *selections: RecordSelection
+    ) -> Iterator[PieceEvents]:
+        columns = sorted({name for selection in selections for name in selection.stored_columns("event_time")})
+        first = 0
+        with translated_file_errors(self.location):
+            for rows in combine_batches(segment.read(columns)):
+                numbered = rows.append_column(ROW_NUMBER, pa.array(np.arange(first, first + len(rows), dtype=np.int32)))
+                first += len(rows)
+                yield from starmap(PieceEvents, self._select_events(selections, numbered, "event_time"))
+
+    def _read_files(self, files: Sequence[FileRef], *selections: RecordSelection) -> Iterator[PieceEvents]:
+        for rows in combine_batches(self._read_table("events", _columns_by_kind(selections), among=files)):
+            yield from starmap(PieceEvents, self._select_events(selections, rows, "window_start"))
+
+        columns = {name for selection in selections for name in selection.stored_columns("event_time")}
+        for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}}, among=files)):
+            is_duplicate = _is_duplicate(rows)
+            for is_wanted, are_duplicates in ((~is_duplicate, False), (is_duplicate, True)):
+                for selection, events in self._select_events(selections, filter_batch(rows, is_wanted), "event_time"):
+                    yield PieceEvents(selection, events, are_duplicates)
 
     def _select_events(
         self, selections: Sequence[RecordSelection], rows: pa.RecordBatch, dated_at: str
@@ -191,9 +233,11 @@ class LakeRecords(LakeSource):
             if events is not None and len(events := keep_selected_times(events, self.snapshot.selection)):
                 yield selection, events
 
-    def _read_table(self, table: str, by_kind: ColumnsByKind, since: Instant = 0) -> Iterator[pa.RecordBatch]:
+    def _read_table(
+        self, table: str, by_kind: ColumnsByKind, since: Instant = 0, among: Sequence[FileRef] = ()
+    ) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a table. They may include other flags, other kinds of event, and events before `since`."""
-        files = [file for file in self.snapshot.files if file.table == table]
+        files = [file for file in among or self.snapshot.files if file.table == table]
         if since:
             recent = TimeSelection([(since, NEVER)])
             files = [file for file in files if recent.has_file(file, self.snapshot.fact_window)]
@@ -213,6 +257,10 @@ class LakeRecords(LakeSource):
     def _select(self, query: str, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
         """Yield some columns of a query of the tables."""
         yield from stream_batches(self.tables.sql(query).select(*map(quote_identifier, columns)), BATCH_ROWS)
+
+
+def _columns_by_kind(selections: Sequence[RecordSelection]) -> ColumnsByKind:
+    return {kind: selection.stored_columns("window_start") for selection in selections for kind in selection.kinds}
 
 
 def _is_duplicate(unjoined: pa.RecordBatch) -> Booleans:

@@ -1,7 +1,7 @@
 """Reads the rows of a snapshot's segments, in the schema that queries use."""
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -66,6 +66,10 @@ class QueryableSegment:
         return self.file.name
 
     @property
+    def identity(self) -> object:
+        return _identify([self.file])
+
+    @property
     def origin(self) -> tuple[int, int] | None:
         """The generation and partition in which all rows were read; None if rows differ in them."""
         return None if self.file.has_carried else (self.generation, self.partition)
@@ -101,7 +105,8 @@ class SmallSegments:
     name: Final = "small segments"
     origin: Final = None
 
-    def __init__(self, open_segments: Callable[[], Iterator[QueryableSegment]]) -> None:
+    def __init__(self, open_segments: Callable[[], Iterator[QueryableSegment]], identity: object) -> None:
+        self.identity = identity
         self._open_segments = open_segments
         self._lock = threading.Lock()
         self._batches: list[pa.RecordBatch] = []
@@ -127,7 +132,7 @@ class SegmentRows:
     def __init__(self, storage: Storage, snapshot: LakeSnapshot) -> None:
         self._open = partial(_open_segments, storage, snapshot.generation, _extract_flag(storage, snapshot))
         small = [(manifest, file) for manifest, file in snapshot.segments if file.size <= _MAX_SMALL_BYTES]
-        self._small = [SmallSegments(partial(self._open, small))] if small else []
+        self._small = [SmallSegments(partial(self._open, small), _identify(file for _, file in small))] if small else []
         self._large = [(manifest, file) for manifest, file in snapshot.segments if file.size > _MAX_SMALL_BYTES]
 
     def __len__(self) -> int:
@@ -142,6 +147,10 @@ class SegmentRows:
     def segments(self) -> Iterator[QueryableSegment | SmallSegments]:
         yield from self._small
         yield from self._open(self._large)
+
+
+def _identify(segments: Iterable[SegmentRef]) -> object:
+    return [(file.name, file.size, file.crc32) for file in segments]
 
 
 def _open_segments(

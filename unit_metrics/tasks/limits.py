@@ -27,6 +27,8 @@ DISK_LIMIT_VARIABLE: Final = "EVIDENCE_READOUT_DISK_LIMIT"
 _DEFAULT_TASK_BYTES: Final = 2 * 10**9
 """The most that a task reserves without a limit. A volume may have a quota far below the free space that it shows."""
 
+_DEFAULT_STORE_LIMIT: Final = 8 * 10**9
+_STORE_SHARE: Final = 0.5
 _RESERVED_SHARE: Final = 0.5
 _WRITTEN_SHARE: Final = 0.75
 
@@ -65,7 +67,7 @@ class DiskReservation:
 class DiskBudget:
     """Divides the space for temporary files among running tasks: the limit, or the free space if that is less.
 
-    The files of the command's other readouts are subtracted from the limit.
+    The files of the command's other readouts, and its store, are subtracted from the limit.
 
     Tasks reserve half of the space that kept results leave. A quarter is for wrong estimates, and a quarter for new
     results. For example, with a limit of 3 GB and 0.2 GB of results, two tasks of 0.7 GB run together, and a third
@@ -114,6 +116,11 @@ class DiskBudget:
 
 
 DISK: Final = DiskBudget()
+
+
+def store_capacity(free_space: int) -> int:
+    """Return the most that the store may take: half of the limit, or of the free space if that is less."""
+    return int(min(_read_disk_limit() or _DEFAULT_STORE_LIMIT, free_space) * _STORE_SHARE)
 
 
 def _read_disk_limit() -> int | None:

@@ -26,6 +26,7 @@ from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress, report_each
 from unit_metrics.tasks.same_files import TableFiles, check_table_files, explain_other_lake, list_table_files
+from unit_metrics.tasks.store import ReadoutStore
 
 ROWS_PER_PART: Final = 1_500_000
 """Partitions are combined until they have this many rows, because opening a part takes as long as 100,000 rows."""
@@ -46,6 +47,8 @@ class LakePart(LakeSource):
     """The files of warehouse tables that each task must find."""
     opened: LakeRecords | None = field(default=None, compare=False)
     """This part, already open. Tasks in this process use it instead of opening the part again."""
+    store: ReadoutStore | None = field(default=None, compare=False, kw_only=True)
+    """Where a repeated readout keeps its results for the next round."""
     index: RecordIndex = field(default_factory=RecordIndex, init=False, compare=False)
     """Shared by the tasks of this part that run in this process."""
 

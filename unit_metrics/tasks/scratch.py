@@ -16,7 +16,7 @@ _MAX_BYTES_IN_MEMORY: Final = 2 * 2**20
 _ALIGNMENT: Final = 64  # Arrow's alignment of buffers
 
 
-class _StoredBlock(NamedTuple):
+class StoredBlock(NamedTuple):
     """A pickle whose arrays are in a file."""
 
     pickled: bytes
@@ -43,7 +43,7 @@ class ScratchBlocks[Block]:
             self._mapped = writer.map()
 
         file = memoryview(self._mapped or b"")
-        self._blocks: list[Block] = [block.load(file) if isinstance(block, _StoredBlock) else block for block in stored]
+        self._blocks: list[Block] = [block.load(file) if isinstance(block, StoredBlock) else block for block in stored]
 
     def __len__(self) -> int:
         return len(self._blocks)
@@ -77,7 +77,7 @@ class _BlockWriter:
     def size(self) -> int:
         return self._file.tell() if self._file else 0
 
-    def store[Block](self, block: Block) -> Block | _StoredBlock:
+    def store[Block](self, block: Block) -> Block | StoredBlock:
         buffers: list[pickle.PickleBuffer] = []
         pickled = pickle.dumps(block, protocol=5, buffer_callback=buffers.append)
         arrays = [buffer.raw() for buffer in buffers]
@@ -85,18 +85,23 @@ class _BlockWriter:
             return block
 
         with translate_temporary_file_errors():
-            return _StoredBlock(pickled, [*map(self._append, arrays)])
+            return StoredBlock(pickled, [*map(self._append, arrays)])
 
     def map(self) -> mmap | None:
         """Map the file into memory; None if no block was large. The mapping stays valid when the file is closed."""
         return mmap(self._file.fileno(), 0, access=ACCESS_READ) if self._file else None
 
     def _append(self, array: memoryview) -> slice:
-        """Write an array to the end of the file, and return its position."""
         if self._file is None:
             self._file = self._resources.enter_context(TemporaryFile())  # noqa: SIM115 - closed with `resources`
-        start = self._file.tell()
-        self._file.write(array)
-        self._file.write(bytes(-len(array) % _ALIGNMENT))
+        position = append_array(self._file, array)
         self._file.flush()
-        return slice(start, start + len(array))
+        return position
+
+
+def append_array(file: IO[bytes], array: memoryview) -> slice:
+    """Write an array to the end of a file, and return its position."""
+    start = file.tell()
+    file.write(array)
+    file.write(bytes(-len(array) % _ALIGNMENT))
+    return slice(start, start + len(array))

@@ -6,7 +6,7 @@ again on a new connection, as `read_with_retries` does.
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -36,6 +36,7 @@ from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
+from unit_metrics.tasks.store import open_store
 from unit_metrics.views.comparison import create_comparison_views
 from unit_metrics.views.surplus_copies import create_surplus_copies
 from unit_metrics.views.units import create_unit_views
@@ -134,19 +135,22 @@ def read_experiment[T](  # noqa: PLR0913 - options
     newer: Contract | None = None,
     open_engine: OpenEngine = LocalEngine,
     progress: Progress = no_progress,
+    is_repeated: bool = False,
 ) -> T:
     """Return the result of `read` on the named or the newest experiment of a flag. Retries after a compaction.
 
-    `newer` is a flag file that no worker has read yet. Raises UnknownExperiment, and the errors of `read_with_retries`.
+    `newer` is a flag file that no worker has read yet. A read that `is_repeated` uses the store of this process, if it
+    has one. Raises UnknownExperiment, and the errors of `read_with_retries`.
     """
     location, storage = _open_lake(lake)
     new_metrics = newer.plain_metrics if newer else []
 
     def attempt() -> T:
-        snapshot = list_snapshot(storage, flag, longest_window_of(newer) if newer else 0)
-        whole = LakePart(location, snapshot, checkpoints, new_metrics)
-        with open_experiment(whole, experiment, newer, open_engine, progress) as (reader, history):
-            return read(reader, history)
+        with open_store(location, flag) if is_repeated else nullcontext() as store:
+            snapshot = list_snapshot(storage, flag, longest_window_of(newer) if newer else 0)
+            whole = LakePart(location, snapshot, checkpoints, new_metrics, store=store)
+            with open_experiment(whole, experiment, newer, open_engine, progress) as (reader, history):
+                return read(reader, history)
 
     return retry_on_compaction(attempt)
 

@@ -4,6 +4,7 @@ A readout must fail before its command does. On a machine, the kernel kills the 
 Kubernetes kills the whole container instead, and evicts a pod whose volume is full. So the parent watches the child's
 memory and temporary files, and kills it before either happens. The child adapts its tasks to the same limits, so this
 is the last resort; see `unit_metrics.tasks.limits`. All running readouts of a command share these limits.
+The store counts towards the limit of the disk too, and is emptied before any readout is aborted.
 """
 
 import logging
@@ -29,6 +30,7 @@ from sinks.storage.file_cache import sharing_environment
 from sinks.storage.shared_reads import current_scope
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.tasks.limits import CONTAINER, DISK_LIMIT_VARIABLE, memory_left_in
+from unit_metrics.tasks.store_directory import STORE, STORE_VARIABLE
 from unit_metrics.tasks.supervision import SUPERVISION_VARIABLE, Supervision
 
 log = logging.getLogger(__name__)
@@ -161,6 +163,8 @@ class ReadoutProcesses:
         child.measure_files()
         child.tell_disk_of_others()
         sizes = [other.file_bytes for other in _busy.copy()]
+        if self._disk_limit and sum(sizes) + STORE.size > self._disk_limit:
+            STORE.clear()
         if self._disk_limit and sum(sizes) > self._disk_limit and child.file_bytes == max(sizes):
             limit = f"{self._disk_limit / 1e6:,.0f} MB"
             raise ReadoutAborted(
@@ -179,6 +183,7 @@ class _Child:
             self.directory = Path(mkdtemp(prefix="readout-", dir=process_directory())).resolve()
         environment = sharing_environment() | {"TMPDIR": str(self.directory)}
         environment[SUPERVISION_VARIABLE] = str(self.directory)
+        environment[STORE_VARIABLE] = str(STORE.create())
         environment[DISK_LIMIT_VARIABLE] = str(disk_limit or "")
         try:
             self.connection, other_end = Pipe()
@@ -221,7 +226,7 @@ class _Child:
             self.progressed_at = time.monotonic()
 
     def tell_disk_of_others(self) -> None:
-        self._supervision.set_disk_of_others(sum(other.file_bytes for other in _busy - {self}))
+        self._supervision.set_disk_of_others(STORE.size + sum(other.file_bytes for other in _busy - {self}))
 
     def describe_death(self) -> str:
         """Return why the process has closed its connection."""

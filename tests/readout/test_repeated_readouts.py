@@ -1,0 +1,443 @@
+"""A repeated readout, which uses the store, equals a fresh readout."""
+
+import json
+import random
+import shutil
+import stat
+from contextlib import suppress
+
+import pytest
+from msgspec import to_builtins
+
+from contracts.durations import DAY
+from contracts.times import to_microseconds
+from readout.observe.lake import observe, observe_snapshot
+from sinks.committing.lineage import newest_manifests
+from sinks.folders import Folder
+from sinks.maintenance.forgetting import UnitRemover
+from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from tests.support.readout.ramp import METRICS, nearly
+from tests.support.readout.releases import MINUTE, Play, at, metric
+from tests.support.readout.slicing import PicklingEngine
+from unit_metrics.entries.computing import EntryComputer
+from unit_metrics.entries.packed_columns import unpack
+from unit_metrics.entries.row_reader import RowReader
+from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.tasks.store import ReadoutStore
+from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory, size_of
+from unit_metrics.views import read_experiment
+
+pytestmark = pytest.mark.slow
+
+LATER_VISITS = metric("cost", "mean", "each", "decrease", "30h", minimumWindow="1h")
+RATING = metric("stars", "mean", "mean", "increase", "1d", event="rated")
+OWN_METRICS = {name: METRICS[name] for name in ("solved", "cost", "latency")} | {"later": LATER_VISITS, "stars": RATING}
+
+
+@pytest.fixture
+def directory(monkeypatch):
+    """Give this process a store, as a command does for its children."""
+    directory = StoreDirectory()
+    monkeypatch.setenv(STORE_VARIABLE, str(directory.create()))
+    monkeypatch.setattr("unit_metrics.tasks.store_directory.CHECK_INTERVAL_S", 0)
+    yield directory
+    directory.clear()
+
+
+@pytest.fixture(autouse=True)
+def lasting_segments(monkeypatch):
+    """Let a close keep small segments, as it keeps large ones, so that they have events which are in tables too."""
+    monkeypatch.setattr("pipeline.write.segment_plans._MIN_SORTED_ROWS", 20)
+    monkeypatch.setattr("sinks.formats.segments._SORTED_BATCH_ROWS", 100)
+
+
+def stored_files(directory):
+    return sorted(directory.create().glob("*/*/*"))
+
+
+def read(play, *, is_repeated, with_ids=False):
+    """Return the statistics of a readout, and the entries of each variation and scope."""
+
+    def describe(reader, history):
+        observed, population = observe_snapshot(reader, history, at(play.now), with_ids=with_ids)
+        return to_builtins(observed), sorted_entries(population.entries(population.candidates["candidate"]))
+
+    return read_experiment(play.root, "route", describe, is_repeated=is_repeated)
+
+
+def sorted_entries(entries):
+    query = entries.layout.query
+    rows = {}
+    for block in (block for blocks in entries.slices for block in blocks):
+        for variation in query.variations:
+            for scope in (*query.scopes, *query.recounts):
+                members = block.group(variation, scope).rows
+                names = block.columns.keys() - {"scopes", "doubts"}
+                columns = {name: as_list(unpack(block.columns[name], members)) for name in names}
+                for values in zip(*columns.values(), strict=True):
+                    entry = dict(zip(columns, values, strict=True))
+                    rows[variation, scope, entry["unit"]] = json.dumps(entry, sort_keys=True, default=repr)
+    return rows
+
+
+def as_list(column):
+    if hasattr(column, "decode"):
+        return column.decode()
+    if hasattr(column, "to_pylist"):  # the type of a list's numbers depends on the other lists
+        return [[*map(float, value)] if isinstance(value, list) else value for value in column.to_pylist()]
+    return column.tolist()
+
+
+def assert_equals_fresh(play, **options):
+    observed, entries = read(play, is_repeated=True, **options)
+    fresh_observed, fresh_entries = read(play, is_repeated=False, **options)
+    assert entries == fresh_entries
+    assert observed == nearly(fresh_observed)
+    return entries
+
+
+def compact(play):
+    play.lab.storage = play.storage
+    play.lab.compact(play.lab.writer())
+
+
+class Killed(BaseException):
+    """Raised where a readout's process dies."""
+
+
+class Rounds:
+    """Things that happen between two readouts."""
+
+    def __init__(self, root, directory, seed):
+        self.play = Play(root, metrics=OWN_METRICS, attributes=["plan"])
+        self.play.lab.lateness = DAY // 4
+        self.directory = directory
+        self.chance = random.Random(seed)  # noqa: S311 - made-up events
+        self.sent = []
+
+    def call(self, day, user=None, **ran):
+        chance = self.chance
+        user = chance.randrange(120) if user is None else user
+        unit, variation = f"u{user}", ("control", "candidate")[(user + (chance.random() < 0.02)) % 2]
+        name = f"e{len(self.sent)}"
+        ran |= {"eventId": name, "attributes": {"plan": "ab"[user % 3 % 2]}, "failed": chance.random() < 0.05}
+        self.play.call(day, unit, variation, ran=ran, ms=chance.lognormvariate(0, 1), eventId=f"{name}.done")
+        self.sent.append((day, unit, variation, name))
+
+    def traffic(self, days, count=80):
+        since = self.play.now
+        for number in range(count):
+            self.call(since + days * (number + 1) / count)
+
+    def late_events(self):
+        for _ in range(5):
+            self.call(self.chance.uniform(0, self.play.now))
+
+    def copies(self):
+        """Send exact copies, and changed copies that are dated before and after their originals."""
+        for topic in ("exposures", "outcomes"):
+            self.play.lab.publish(topic, *self.chance.sample(self.play.lab.logs[topic], 3))
+        for day, unit, variation, name in [*self.chance.sample(self.sent, 3), *self.sent[-3:]]:
+            day_of_copy = day + self.chance.choice([0.5, 9]) * MINUTE
+            self.play.send("outcomes", day_of_copy, unit, variation, event="done", eventId=f"{name}.done", cost=7)
+
+    def corrections(self):
+        for day, unit, variation, name in self.chance.sample(self.sent, 4):
+            fields = {"eventId": f"{name}.done", "cost": 3, "solved": True, "evidence.version": len(self.sent)}
+            self.play.send(
+                "outcomes", self.chance.choice([day, self.play.now]), unit, variation, event="done", **fields
+            )
+
+    def flagless_events(self):
+        for day, unit, _, _ in self.chance.sample(self.sent, 8):
+            self.play.send("outcomes", day + MINUTE, unit, None, event="rated", stars=self.chance.randrange(5))
+
+    def findings(self):
+        for severity in ("severe", "warning"):
+            day, unit, variation, _ = self.chance.choice(self.sent)
+            fields = {"event": "check", "guardrail": "unsafe", "severity": severity, "value": 1}
+            self.play.send("guardrails", day + MINUTE, unit, variation, **fields)
+
+    def requests_with_a_pause(self):
+        """Begin requests that go on after a pause. A later round gives their IDs to other units."""
+        for user in range(4):
+            for minutes in (0, 20):
+                self.call(self.play.now + minutes * MINUTE, user, userRequestId=f"{user:016}")
+
+    def reused_request_ids(self):
+        for user in range(4, 24):
+            self.call(self.play.now, user, userRequestId=f"{user % 4:016}")
+
+    def only_control(self):
+        since = self.play.now
+        for number in range(20):
+            self.call(since + number / 100, 2 * self.chance.randrange(60))
+
+    def outage(self):
+        since = self.play.now
+        for number in range(240):
+            day, user = since + number * MINUTE / 4, self.chance.randrange(120)
+            if user % 2:
+                self.call(day, user)
+            else:
+                self.play.expose(day, f"u{user}", "control", failed=True, attributes={"plan": "a"})
+
+    def compaction(self):
+        compact(self.play)
+
+    def forget(self):
+        lab = self.play.lab
+        UnitRemover(self.play.storage, [self.chance.choice(self.sent)[1]], clock=lab.clock, new_id=lab.new_id).forget(0)
+
+    def retention(self):
+        now = to_microseconds(at(self.play.now))
+        policy = RetentionPolicy(events=round((self.play.now - 1) * DAY))
+        enforcer = RetentionEnforcer(self.play.storage, policy, clock=lambda: now, new_id=self.play.lab.new_id)
+        enforcer.expire(self.play.lab.writer(self.play.storage).base)
+
+    def edit(self):
+        cost = OWN_METRICS["cost"] | {"aggregate": self.chance.choice(["mean", "max"]), "window": "12h"}
+        self.play.edit(metrics=OWN_METRICS | {"cost": cost}, close=False)
+
+    def damage(self):
+        for path in stored_files(self.directory):
+            content = bytearray(path.read_bytes())
+            place = self.chance.randrange(len(content))
+            content[place] ^= 1
+            path.unlink()
+            if replacement := self.chance.choice([None, content, content[:place]]):
+                path.write_bytes(replacement)
+
+    def kill(self):
+        """Let a readout of new events die before one of its writes."""
+        self.traffic(0.05, 10)
+        self.play.work(close=False)
+        writes = iter(range(self.chance.randrange(4)))
+        save = ReadoutStore.save
+
+        def save_or_die(*arguments):
+            if next(writes, None) is None:
+                raise Killed
+            save(*arguments)
+
+        with pytest.MonkeyPatch.context() as patch, suppress(Killed):
+            patch.setattr(ReadoutStore, "save", save_or_die)
+            read(self.play, is_repeated=True)
+
+
+HAPPENINGS = (
+    *(Rounds.late_events, Rounds.copies, Rounds.corrections, Rounds.flagless_events, Rounds.findings),
+    *(Rounds.reused_request_ids, Rounds.only_control, Rounds.outage, Rounds.compaction, Rounds.forget),
+    *(Rounds.retention, Rounds.edit, Rounds.damage, Rounds.kill),
+)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(1_200)
+@pytest.mark.parametrize("seed", range(3))
+def test_a_repeated_readout_equals_a_fresh_one(tmp_path, directory, monkeypatch, seed):
+    monkeypatch.setattr("unit_metrics.lake.pieces.MIN_PIECE_ROWS", 100)
+    monkeypatch.setattr("unit_metrics.lake.segment_rows._MAX_SMALL_BYTES", 0 if seed % 2 == 0 else 20_000)
+    monkeypatch.setattr("unit_metrics.entries.stored_rows.ROWS_PER_RUN", 150)
+    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_CHUNK", 700)
+    rounds = Rounds(tmp_path, directory, seed)
+    rounds.traffic(3, 700)
+    rounds.requests_with_a_pause()
+    rounds.play.work()
+    assert_equals_fresh(rounds.play, with_ids=seed % 3 == 1)
+
+    for happen in rounds.chance.sample(HAPPENINGS, len(HAPPENINGS)):
+        happen(rounds)
+        rounds.traffic(rounds.chance.choice([0.01, 0.3]), rounds.chance.choice([0, 5, 30]))
+        rounds.play.work(close=rounds.chance.random() < 0.6)
+        assert_equals_fresh(rounds.play, with_ids=seed % 3 == 1)
+        assert stored_files(directory)
+
+    [manifest] = newest_manifests(rounds.play.storage)
+    assert manifest.totals["unjoined.duplicate"] > 0
+    assert {removal.rule for removal in manifest.removals} == {"forget", "EVIDENCE_KEEP_EVENTS"}
+
+
+@pytest.fixture
+def play(tmp_path):
+    play = Play(tmp_path / "lake")
+    play.traffic(0, 0.5, 200)
+    play.work()
+    return play
+
+
+def repeat(play, **options):
+    return to_builtins(observe(play.root, "route", at(play.now), is_repeated=True, **options))
+
+
+@pytest.fixture
+def computed_calls(monkeypatch):
+    """Record the number of calls that the kernel gets, each time."""
+    counts = []
+    compute = EntryComputer.__call__
+    monkeypatch.setattr(EntryComputer, "__call__", lambda *given: counts.append(len(given[1])) or compute(*given))
+    return counts
+
+
+def test_only_units_with_other_rows_are_computed_again(play, directory, computed_calls):
+    repeat(play)
+    play.call(play.now, "new", "control")
+    play.work(close=False)
+    repeat(play)
+    play.lab.checkpoint(play.lab.writer(play.storage), close=True, everything=True)
+    compact(play)
+    repeat(play)
+
+    first, second, third = computed_calls
+    assert (first, third) == (200, 0)
+    assert 1 <= second <= 5  # the last calls are no longer after `grows_until`
+
+
+def test_an_unchanged_lake_is_not_converted_again(play, directory, monkeypatch):
+    first = repeat(play)
+    files = stored_files(directory)
+    monkeypatch.setattr(RowReader, "_convert", None)
+    assert repeat(play) == nearly(first)
+    assert stored_files(directory) == files
+
+
+def test_a_segment_loses_the_events_that_a_close_has_decided(play, directory, computed_calls):
+    play.work()
+    repeat(play)
+    segments = {segment.name for segment in newest_manifests(play.storage)[0].segments}
+    play.call(0.5 + 20 * MINUTE, "new", "control")
+    play.work()
+    [manifest] = newest_manifests(play.storage)
+    assert manifest.totals["joined"] > 0
+    assert segments <= {segment.name for segment in manifest.segments}
+
+    directory.clear()
+    repeat(play)
+    assert computed_calls == [200, 201]
+
+
+@pytest.mark.nightly
+def test_a_close_that_drops_a_copy_changes_its_unit(play, directory):
+    """The join keeps the copy that it has closed first. Among open copies, the earliest counts."""
+    play.call(0.5, "ada", "control", eventId="a")
+    play.traffic(2, 2.1, 10)
+    play.work()
+    play.send("outcomes", 0.5 + MINUTE / 2, "ada", "control", event="done", eventId="a", cost=50)
+    for close in (False, True):
+        play.work(close=close)
+        assert_equals_fresh(play)
+
+
+@pytest.mark.nightly
+def test_a_unit_changes_when_another_unit_uses_its_request_id(play, directory):
+    def call(day, unit):
+        play.call(day, unit, "control", ran={"userRequestId": "0123456789abcdef"})
+        play.work()
+        return assert_equals_fresh(play)
+
+    call(0.1, "ada")
+    alone = call(0.1 + 20 * MINUTE, "ada")
+    reused = call(0.2, "bob")
+    assert {key for key in alone if alone[key] != reused[key]}
+
+
+@pytest.mark.nightly
+def test_a_unit_changes_when_an_outage_reaches_its_calls(play, directory, monkeypatch):
+    counts = []
+    for until in (0.2, 0.3):
+        spans = [TimeSpan(to_microseconds(at(0.1)), to_microseconds(at(until)))]
+        monkeypatch.setattr("readout.observe.comparison.find_outages", lambda *_, spans=spans: spans)
+        counts.append(len(assert_equals_fresh(play)))
+    assert counts[0] - counts[1] == 40
+
+
+def test_only_the_owner_can_read_the_store(play, directory):
+    repeat(play)
+    root = directory.create()
+    assert {stat.S_IMODE(path.stat().st_mode) for path in (root, *root.rglob("*"))} == {0o700, 0o600}
+
+
+@pytest.mark.parametrize("share", [0.1, 0.6, 0.9])
+@pytest.mark.nightly
+def test_the_store_takes_at_most_half_of_the_disk_limit(play, directory, monkeypatch, share):
+    expected = repeat(play)
+    capacity = round(share * size_of(directory.create()))
+    directory.clear()
+
+    monkeypatch.setenv("EVIDENCE_READOUT_DISK_LIMIT", str(2 * capacity))
+    for _ in range(2):
+        assert repeat(play) == nearly(expected)
+        assert size_of(directory.create()) <= capacity
+
+
+@pytest.mark.parametrize(
+    "harm", [lambda path: path.unlink(), lambda path: path.write_bytes(bytes(path.stat().st_size))]
+)
+@pytest.mark.nightly
+def test_the_store_may_be_harmed_during_a_readout(play, directory, monkeypatch, harm):
+    repeat(play)
+    play.traffic(0.5, 0.6, 10)
+    play.work(close=False)
+    expected = to_builtins(observe(play.root, "route", at(play.now)))
+    compute = EntryComputer.__call__
+
+    def harm_and_compute(*given):
+        for path in stored_files(directory):
+            harm(path)
+        return compute(*given)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(EntryComputer, "__call__", harm_and_compute)
+        assert repeat(play) == nearly(expected)
+    assert repeat(play) == nearly(expected)
+
+
+def test_tasks_on_other_machines_do_without_the_store(play, directory):
+    assert repeat(play, open_engine=PicklingEngine()) == nearly(to_builtins(observe(play.root, "route", at(play.now))))
+    assert not stored_files(directory)
+
+
+def forget(play, _backup):
+    UnitRemover(play.storage, ["u7"], clock=play.lab.clock, new_id=play.lab.new_id).forget(0)
+
+
+def forget_a_mention(play, _backup):
+    play.storage.create_once(f"{Folder.FORGOTTEN}/new", b"")
+
+
+def expire(play, _backup):
+    now = to_microseconds(at(3))
+    enforcer = RetentionEnforcer(play.storage, RetentionPolicy(DAY), clock=lambda: now, new_id=play.lab.new_id)
+    assert enforcer.expire(play.lab.writer(play.storage).base)
+
+
+def restore(play, backup):
+    shutil.rmtree(play.root)
+    shutil.copytree(backup, play.root)
+
+
+def go_on(play, _backup):
+    play.traffic(3, 3.1, 10)
+    play.work()
+    compact(play)
+
+
+@pytest.mark.parametrize("change", [forget, forget_a_mention, expire, restore, go_on])
+def test_deletions_reach_the_store_without_a_readout(play, directory, tmp_path, change):
+    backup = shutil.copytree(play.root, tmp_path / "backup")
+    play.traffic(2.9, 3, 10)
+    play.work()
+    repeat(play)
+    directory.follow(play.storage, newest_manifests(play.storage))
+    assert stored_files(directory)
+
+    change(play, backup)
+    directory.follow(play.storage, newest_manifests(play.storage))
+    assert bool(stored_files(directory)) == (change is go_on)
+
+
+def test_a_flag_without_readouts_leaves_the_store(play, directory, monkeypatch):
+    repeat(play)
+    monkeypatch.setattr("unit_metrics.tasks.store_directory.MAX_IDLE_S", -1)
+    directory.follow(play.storage, newest_manifests(play.storage))
+    assert not stored_files(directory)
