@@ -43,7 +43,7 @@ class GrowingLake(NamedTuple):
 
     path: Path
     add_five_minutes: Callable[[], object]
-    add_trouble: Callable[[], object] | None = None
+    add_trouble: Callable[[], object]
 
 
 @contextmanager
@@ -63,20 +63,20 @@ def _users(users: int, active_share: float, scale: float) -> Iterator[GrowingLak
 
 @contextmanager
 def _fourth_week(scale: float) -> Iterator[GrowingLake]:
-    """Yield the lake of `fourth_week 7`. Its events end an hour ago, which leaves time for twelve rounds."""
-    history = timedelta(days=27, hours=1)
+    """Yield the lake of `fourth_week 7`. Its events end two hours ago, which leaves time for the rounds."""
+    history = timedelta(days=27, hours=2)
     with start_testbed() as testbed:
         topics = testbed.prepare("repeated", flag_file(), (), partitions=3)
         with testbed.run(topics) as deployment:
             begin_test(deployment.lake, history + timedelta(minutes=1))
             visits = Visits(topics, 7 * scale, since=time.time() - history.total_seconds())
 
-            def add(seconds: float) -> None:
-                visits.add(seconds)
+            def add(publish: Callable[[float], None], seconds: float) -> None:
+                publish(seconds)
                 run_evidence(deployment.settings, "worker", "--stop-at-end")
 
-            add(27 * 86_400)
-            yield GrowingLake(deployment.lake, partial(add, 300))
+            add(visits.add, 27 * 86_400)
+            yield GrowingLake(deployment.lake, partial(add, visits.add, 300), partial(add, visits.add_trouble, 3_600))
 
 
 LAKES: Final[Mapping[str, Callable[[float], AbstractContextManager[GrowingLake]]]] = {
@@ -120,11 +120,10 @@ def _measure(lake: GrowingLake, rounds: int, other_python: str) -> str:
     baseline = (before + _time_command(lake.path, other_python)) / 2
     size = size_of(STORE.create())
 
-    if lake.add_trouble:
-        lake.add_trouble()
-        _time_in_child(lake.path)  # a new outage adds a recount to all units
-        times.append(time_rounds())
-    shares = [f"{seconds / baseline:.2f}" for seconds in times] + [""] * (lake.add_trouble is None)
+    lake.add_trouble()
+    _time_in_child(lake.path)  # a new outage adds a recount to all units
+    times.append(time_rounds())
+    shares = [f"{seconds / baseline:.2f}" for seconds in times]
     return " | ".join([f"{events:,}", f"{baseline:.1f}", *shares, f"{size / 1e6:,.0f}"])
 
 

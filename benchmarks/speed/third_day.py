@@ -57,6 +57,7 @@ class Visits:
         self.events = 0
         self.linger_ms = 20
         """How long live events wait for their batch; by default, as long as in our Python client."""
+        self._has_outage = False
         self._requests_per_second = rate / _EVENTS_PER_REQUEST
         self._rng = random.Random(f"{flag_key} {since}")  # noqa: S311 - synthetic
         self._settings = settings
@@ -86,6 +87,19 @@ class Visits:
             self.publish(producer, min(self.until + _BATCH_REQUESTS / self._requests_per_second, end))
             producer.flush()
 
+    def add_trouble(self, seconds: float) -> None:
+        """Like `add`, but all of control's calls fail, and one outcome gets a changed copy."""
+        self._has_outage = True
+        self.add(seconds)
+        self._has_outage = False
+
+        producer = self._producer(linger_ms=0)
+        unit, assignment = self._assign(self.user_at(self.until))
+        for solved in ("true", "false"):
+            copy = _TASK % (assignment, "copied", _timestamp(self.until), solved)
+            producer.produce(self._settings["EVIDENCE_OUTCOMES_TOPIC"], copy, unit)
+        producer.flush()
+
     def go_on(self, seconds: float, *smaller: Visits) -> None:
         """Publish in real time."""
         producer = self._producer(self.linger_ms)
@@ -100,6 +114,11 @@ class Visits:
         options = {"compression.type": "lz4", "linger.ms": linger_ms, **RELIABLE_PRODUCER_OPTIONS}
         return Producer({"bootstrap.servers": self._settings["EVIDENCE_BOOTSTRAP_SERVERS"], **options})
 
+    def _assign(self, user: int) -> tuple[str, str]:
+        """Return a user's ID, and the JSON fields that all its events have."""
+        unit = f"user_{user:08}"
+        return unit, f'"flagKey":"{self._flag_key}","unitId":"{unit}","variation":"{VARIATIONS[user % 2]}"'
+
     def publish(self, producer: Producer, until: float) -> None:
         """Publish the events of `first_release.request`. Templates are five times as fast as that function."""
         rng = self._rng
@@ -107,14 +126,18 @@ class Visits:
         outcomes = self._settings["EVIDENCE_OUTCOMES_TOPIC"]
         while self.until < until:
             user = self.user_at(self.until)
-            unit = f"user_{user:08}"
-            assignment = f'"flagKey":"{self._flag_key}","unitId":"{unit}","variation":"{VARIATIONS[user % 2]}"'
+            unit, assignment = self._assign(user)
             request_id = rng.randbytes(16).hex()
             size = rng.lognormvariate(0, 0.6)
             ended = _timestamp(self.until)
 
             began = _timestamp(self.until - size)
-            producer.produce(exposures, _EXPOSURE % (assignment, request_id, began, MODELS[user % 2]), unit)
+            if self._has_outage and VARIATIONS[user % 2] == "control":
+                assignment_and_ending = assignment + ',"failed":true'
+            else:
+                assignment_and_ending = assignment
+            exposure = _EXPOSURE % (assignment_and_ending, request_id, began, MODELS[user % 2])
+            producer.produce(exposures, exposure, unit)
             usage = (size * 1_000, size * 150, size / 400)
             producer.produce(outcomes, _CALL % (assignment, request_id, ended, *usage), unit)
             self.events += 2
