@@ -33,6 +33,7 @@ from runtime.settings import load
 from sinks.committing.lineage import read_lake_id
 from sinks.responder_presence import retire_responders
 from sinks.storage import open_storage
+from unit_metrics.tasks.store_directory import StoreDirectory
 
 
 def respond(  # noqa: PLR0913 - the options of the command
@@ -127,8 +128,9 @@ def respond(  # noqa: PLR0913 - the options of the command
     mode = "flags will be changed" if apply else "no flag is changed without --apply"
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
-    quick = ReadoutProcesses(1, settings.readout_disk_limit)
-    slow = ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=interval is None)
+    store = StoreDirectory(settings.lake, settings.readout_disk_limit)
+    quick = ReadoutProcesses(1, settings.readout_disk_limit, store)
+    slow = ReadoutProcesses(1, settings.readout_disk_limit, store, has_low_priority=interval is None)
     refreshing = ReadoutProcesses(1, settings.readout_disk_limit)
     world = ResponderConnections(
         storage=open_storage(settings.lake),
@@ -159,6 +161,7 @@ def respond(  # noqa: PLR0913 - the options of the command
     finally:
         for children in (quick, slow, refreshing):
             children.stop()
+        store.close()
 
 
 def _parse_environments(options: list[str]) -> dict[str, str]:

@@ -24,7 +24,7 @@ from runtime.allocator import releasing_memory
 from runtime.settings import Settings
 from signals.failures import Failures
 from sinks.committing.lineage import newest_manifests
-from unit_metrics.tasks.store_directory import STORE
+from unit_metrics.tasks.store_directory import StoreDirectory
 
 log = logging.getLogger(__name__)
 
@@ -70,9 +70,10 @@ class ExportProcess:
         self._poll_interval = min(every, POLL_INTERVAL)
         self.clock = export.clock
         self._failures = Failures()
+        self._store = StoreDirectory(settings.lake, settings.readout_disk_limit)
         self._children = [
-            ReadoutProcesses(1, settings.readout_disk_limit),
-            ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=True),
+            ReadoutProcesses(1, settings.readout_disk_limit, self._store),
+            ReadoutProcesses(1, settings.readout_disk_limit, self._store, has_low_priority=True),
         ]
         # Unlike a readout, a sweep cannot do with less disk, and older days would wait for it forever.
         self._new_sweeper = partial(ReadoutProcesses, 1, disk_limit=None, has_low_priority=True)
@@ -120,6 +121,7 @@ class ExportProcess:
                 lane.wake.set()
             for children in (*self._children, self._sweeper):
                 children.stop()
+            self._store.close()
             self._record(has_stopped=True)
 
     def await_lanes(self, timeout_s: float) -> bool:
@@ -260,10 +262,7 @@ class ExportProcess:
             self._record()
 
         with self._failures.attempt("follow deletions"):
-            erasure = read_erasure(self._export.lake)
-            manifests = newest_manifests(self._export.lake)
-            STORE.follow(self._export.lake, manifests)
-            deletions = erasure, last_deletion(manifests)
+            deletions = read_erasure(self._export.lake), last_deletion(newest_manifests(self._export.lake))
             if deletions != (self._erasure, self._deleted_at):
                 self._erasure, self._deleted_at = deletions
                 for lane in self.lanes.values():

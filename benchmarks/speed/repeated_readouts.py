@@ -12,7 +12,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -30,7 +30,7 @@ from operations.readout_jobs.isolation.processes import ReadoutProcesses
 from runtime.settings import Settings
 from sinks.snapshot import take_snapshot
 from sinks.storage import open_storage
-from unit_metrics.tasks.store_directory import STORE, size_of
+from unit_metrics.tasks.store_directory import StoreDirectory, size_of
 
 _CALLS_PER_ACTIVE_DAY: Final = 4
 _HEAD: Final = """\
@@ -99,36 +99,35 @@ def main() -> None:
 
     print(_HEAD)
     for name in options.lakes or LAKES:
-        with LAKES[name](options.scale) as lake:
-            print(f"| {name} | {_measure(lake, options.rounds, options.other)} |", flush=True)
-        STORE.clear()
+        with LAKES[name](options.scale) as lake, closing(StoreDirectory(str(lake.path), None)) as store:
+            print(f"| {name} | {_measure(lake, store, options.rounds, options.other)} |", flush=True)
 
 
-def _measure(lake: GrowingLake, rounds: int, other_python: str) -> str:
+def _measure(lake: GrowingLake, store: StoreDirectory, rounds: int, other_python: str) -> str:
     """Return a lake's cells. The baseline runs before and after the others, since the speed of shared cores drifts."""
 
     def time_rounds() -> float:
         times = []
         for _ in range(rounds):
             lake.add_five_minutes()
-            times.append(_time_in_child(lake.path))
+            times.append(_time_in_child(lake.path, store))
         return median(times)
 
     events = sum(sum(each.next_offsets.values()) for each in take_snapshot(open_storage(str(lake.path))).manifests)
     before = _time_command(lake.path, other_python)
-    times = [_time_command(lake.path, sys.executable), _time_in_child(lake.path), time_rounds()]
+    times = [_time_command(lake.path, sys.executable), _time_in_child(lake.path, store), time_rounds()]
     baseline = (before + _time_command(lake.path, other_python)) / 2
-    size = size_of(STORE.create())
+    size = size_of(store.open())
 
     lake.add_trouble()
-    _time_in_child(lake.path)  # a new outage adds a recount to all units
+    _time_in_child(lake.path, store)  # a new outage adds a recount to all units
     times.append(time_rounds())
     shares = [f"{seconds / baseline:.2f}" for seconds in times]
     return " | ".join([f"{events:,}", f"{baseline:.1f}", *shares, f"{size / 1e6:,.0f}"])
 
 
-def _time_in_child(lake: Path) -> float:
-    processes = ReadoutProcesses(1, disk_limit=None)
+def _time_in_child(lake: Path, store: StoreDirectory) -> float:
+    processes = ReadoutProcesses(1, None, store)
     try:
         processes.run(FLAG_KEY, partial(compute_to_store, Settings(lake=str(lake)), FLAG_KEY, datetime.now(UTC)))
     finally:

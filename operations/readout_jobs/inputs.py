@@ -22,7 +22,6 @@ from sinks.health_reader import HealthReader
 from sinks.snapshot import count_recent_rows
 from sinks.storage import open_storage
 from sinks.waivers import count_waivers
-from unit_metrics.tasks.store_directory import STORE
 
 COST_PER_ROW: Final[Duration] = 3
 _USUAL_TEST: Final = 28 * DAY
@@ -32,7 +31,7 @@ _USUAL_TEST: Final = 28 * DAY
 class ReadoutInputsReader:
     """Reads the `ReadoutInputs` of flags for a long-running process.
 
-    It also evicts files from the process's cache and its store once the lake has deleted them.
+    It also evicts files from the process's cache once the lake has deleted them.
     """
 
     def __init__(self, lake: str, health: HealthReader | None = None) -> None:
@@ -52,7 +51,6 @@ class ReadoutInputsReader:
         manifests = newest_manifests(self._storage)
         self.manifests = manifests
         drop_unlisted(self._lake, manifests)
-        STORE.follow(self._storage, manifests)
         records = _count_records(manifests)
         whole_lake_records = records[None]
         signals = self._read_signals(now)

@@ -21,6 +21,7 @@ from runtime.settings import Settings
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 from sinks.storage.shared_reads import SharedReads
+from unit_metrics.tasks.store_directory import StoreDirectory
 
 SLOW_READOUT_S: Final = 5.0
 """Readouts that take longer than this are refreshed less often. If one takes 20 s, the interval is 4 times as long."""
@@ -121,7 +122,8 @@ class ReadoutCache:
         self._catalog = catalog
         self._fresh_s = fresh_s
         self._entries: dict[tuple[str, str | None], CachedReadout] = {}
-        self._processes = ReadoutProcesses(_PROCESSES, settings.readout_disk_limit)
+        self._store = StoreDirectory(settings.lake, settings.readout_disk_limit)
+        self._processes = ReadoutProcesses(_PROCESSES, settings.readout_disk_limit, self._store)
         self._quick_threads = ThreadPoolExecutor(_PROCESSES, "readouts")
         self._slow_threads = ThreadPoolExecutor(_PROCESSES - 1, "slow readouts")
 
@@ -162,6 +164,7 @@ class ReadoutCache:
         for threads in (self._quick_threads, self._slow_threads):
             threads.shutdown(wait=False, cancel_futures=True)
         self._processes.stop()
+        self._store.close()
 
     def _refresh(self, entry: CachedReadout, reads: SharedReads) -> asyncio.Future[None]:
         if not entry.is_refreshing and (catalog := self._catalog.value):

@@ -12,9 +12,10 @@ from readout.observe.comparison import select_population
 from readout.observe.rehearsal import rehearse
 from readout.show import metric_words, undecided_words
 from sinks.committing.contract_store import ContractStore
+from sinks.maintenance.forgetting import UnitRemover
 from tests.support.readout.releases import COST, MINUTE, Play, at, metric, row, said
 from unit_metrics.tasks.engine import LocalEngine
-from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory
+from unit_metrics.tasks.store_directory import STORE_VARIABLE
 from unit_metrics.views import read_experiment
 from unit_metrics.views.unit_tables import value_rows
 
@@ -288,9 +289,8 @@ def test_a_test_is_planned_from_controls_traffic_with_its_history_and_an_even_sp
     assert with_history.metrics[0].units < plain.metrics[0].units / 3
 
 
-def test_a_repeated_readout_reads_the_history_once_until_a_late_record_changes_it(tmp_path, monkeypatch):
-    directory = StoreDirectory()
-    monkeypatch.setenv(STORE_VARIABLE, str(directory.create()))
+def test_a_repeated_readout_reads_the_history_once_until_a_record_comes_or_goes(tmp_path, monkeypatch):
+    monkeypatch.setenv(STORE_VARIABLE, str(tmp_path / "store"))
     play = shop(tmp_path)
     play.send("outcomes", -3, "ada", None, event="order", amount=3)
 
@@ -313,7 +313,10 @@ def test_a_repeated_readout_reads_the_history_once_until_a_late_record_changes_i
         assert history_after(2) == 3
     play.send("outcomes", -2, "ada", None, event="order", amount=4)
     assert history_after(3) == 7
-    directory.clear()
+    play.send("outcomes", -1, "bob", None, event="order", amount=5)
+    assert history_after(4) == 12
+    UnitRemover(play.storage, ["bob"], clock=play.lab.clock, new_id=play.lab.new_id).forget(0)
+    assert history_after(5) == 7
 
 
 @pytest.mark.parametrize("has_flag_file", [True, False])

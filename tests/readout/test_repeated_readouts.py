@@ -6,25 +6,30 @@ import shutil
 import stat
 from contextlib import suppress
 
+import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 from msgspec import to_builtins
 
 from contracts.durations import DAY
+from contracts.errors import DamagedFile
 from contracts.times import to_microseconds
 from readout.observe.lake import observe, observe_snapshot
-from sinks.committing.lineage import newest_manifests
+from sinks.committing.lineage import manifest_name, newest_manifests
 from sinks.folders import Folder
 from sinks.maintenance.forgetting import UnitRemover
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from tests.support.readout.ramp import METRICS, nearly
 from tests.support.readout.releases import MINUTE, Play, at, metric
 from tests.support.readout.slicing import PicklingEngine
+from unit_metrics.entries.changed_units import ChangedUnits
 from unit_metrics.entries.computing import EntryComputer
 from unit_metrics.entries.packed_columns import unpack
 from unit_metrics.entries.row_reader import RowReader
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.tasks.limits import DiskBudget
 from unit_metrics.tasks.store import ReadoutStore
-from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory, size_of
+from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory, list_files, size_of
 from unit_metrics.views import read_experiment
 
 pytestmark = pytest.mark.slow
@@ -35,13 +40,12 @@ OWN_METRICS = {name: METRICS[name] for name in ("solved", "cost", "latency")} | 
 
 
 @pytest.fixture
-def directory(monkeypatch):
+def directory(tmp_path, monkeypatch):
     """Give this process a store, as a command does for its children."""
-    directory = StoreDirectory()
-    monkeypatch.setenv(STORE_VARIABLE, str(directory.create()))
-    monkeypatch.setattr("unit_metrics.tasks.store_directory.CHECK_INTERVAL_S", 0)
+    directory = StoreDirectory(str(tmp_path / "lake"), None)
+    monkeypatch.setenv(STORE_VARIABLE, str(directory.open()))
     yield directory
-    directory.clear()
+    directory.close()
 
 
 @pytest.fixture(autouse=True)
@@ -52,7 +56,7 @@ def lasting_segments(monkeypatch):
 
 
 def stored_files(directory):
-    return sorted(directory.create().glob("*/*/*"))
+    return sorted(file.path for file in list_files(directory.open()))
 
 
 def read(play, *, is_repeated, with_ids=False):
@@ -96,6 +100,31 @@ def assert_equals_fresh(play, **options):
     return entries
 
 
+def assert_units_are_independent(play):
+    """Assert that each unit has the same entries when it is computed alone as in its chunk."""
+    chunks = []
+    compute = EntryComputer.__call__
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(EntryComputer, "__call__", lambda *given: chunks.append(given) or compute(*given))
+        read(play, is_repeated=False, with_ids=True)
+
+    for computer, calls, readings in chunks:
+        alone = {}
+        for unit in calls["unit"].unique():
+            own_calls, own_readings = (rows.filter(pc.equal(rows["unit"], unit)) for rows in (calls, readings))
+            alone |= by_unit_and_scope(computer(own_calls, own_readings))
+        assert alone == by_unit_and_scope(computer(calls, readings)) != {}
+
+
+def by_unit_and_scope(entries):
+    rows = {}
+    for entry in entries.to_pylist():
+        scopes = entry.pop("scopes")
+        described = json.dumps({name: value for name, value in entry.items() if value is not None}, default=repr)
+        rows |= {(entry["unit"], bit): described for bit in range(scopes.bit_length()) if scopes >> bit & 1}
+    return rows
+
+
 def compact(play):
     play.lab.storage = play.storage
     play.lab.compact(play.lab.writer())
@@ -109,7 +138,7 @@ class Rounds:
     """Things that happen between two readouts."""
 
     def __init__(self, root, directory, seed):
-        self.play = Play(root, metrics=OWN_METRICS, attributes=["plan"])
+        self.play = Play(root, metrics=OWN_METRICS, attributes=["plan"], callEvent="done")
         self.play.lab.lateness = DAY // 4
         self.directory = directory
         self.chance = random.Random(seed)  # noqa: S311 - made-up events
@@ -168,6 +197,34 @@ class Rounds:
         for user in range(4, 24):
             self.call(self.play.now, user, userRequestId=f"{user % 4:016}")
 
+    def faults_of_another_outcome(self, day=None):
+        """Report faults on an outcome that ranks below the flag's call outcome."""
+        for user in self.chance.sample(range(120), 30):
+            self.call(self.chance.uniform(0, 0.2) if day is None else day, user)
+            time, unit, variation, name = self.sent[-1]
+            fields = {"eventId": f"{name}.call", "refused": True, "latencyMs": 9_000}
+            self.play.send("outcomes", time, unit, variation, event="ai_model_call", **fields)
+
+    def faults_of_the_call_outcome(self):
+        """Report faults on the call outcome of a single unit."""
+        self.play.call(self.play.now, "u0", "control", refused=False, latencyMs=100)
+
+    def traces(self):
+        """Send requests without an ID that have retries, pauses and steps."""
+        for user in self.chance.sample(range(120), 10):
+            day, trace = self.chance.uniform(0, self.play.now), f"t{len(self.sent)}"
+            for _ in range(3):
+                day += self.chance.choice([0.02, 0.3, 2]) * MINUTE
+                self.call(day, user, traceId=trace)
+
+    def bills(self):
+        for user in self.chance.sample(range(120), 6):
+            day, request = self.chance.uniform(0, self.play.now), {"userRequestId": f"r{len(self.sent)}"}
+            unit, variation = f"u{user}", ("control", "candidate")[user % 2]
+            self.play.call(day, unit, variation, ran=request, outputTokens=200, **request)
+            tokens = self.chance.choice([50, 200])
+            self.play.send("outcomes", day + MINUTE, unit, None, event="done", cost=2, outputTokens=tokens, **request)
+
     def only_control(self):
         since = self.play.now
         for number in range(20):
@@ -213,21 +270,22 @@ class Rounds:
         self.traffic(0.05, 10)
         self.play.work(close=False)
         writes = iter(range(self.chance.randrange(4)))
-        save = ReadoutStore.save
+        move_in = ReadoutStore._move_in  # noqa: SLF001
 
-        def save_or_die(*arguments):
+        def move_in_or_die(*arguments):
             if next(writes, None) is None:
                 raise Killed
-            save(*arguments)
+            move_in(*arguments)
 
         with pytest.MonkeyPatch.context() as patch, suppress(Killed):
-            patch.setattr(ReadoutStore, "save", save_or_die)
+            patch.setattr(ReadoutStore, "_move_in", move_in_or_die)
             read(self.play, is_repeated=True)
 
 
 HAPPENINGS = (
     *(Rounds.late_events, Rounds.copies, Rounds.corrections, Rounds.flagless_events, Rounds.findings),
     *(Rounds.reused_request_ids, Rounds.only_control, Rounds.outage, Rounds.compaction, Rounds.forget),
+    *(Rounds.faults_of_the_call_outcome, Rounds.traces, Rounds.bills),
     *(Rounds.retention, Rounds.edit, Rounds.damage, Rounds.kill),
 )
 
@@ -240,9 +298,10 @@ def test_a_repeated_readout_equals_a_fresh_one(tmp_path, directory, monkeypatch,
     monkeypatch.setattr("unit_metrics.lake.segment_rows._MAX_SMALL_BYTES", 0 if seed % 2 == 0 else 20_000)
     monkeypatch.setattr("unit_metrics.entries.stored_rows.ROWS_PER_RUN", 150)
     monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_CHUNK", 700)
-    rounds = Rounds(tmp_path, directory, seed)
+    rounds = Rounds(tmp_path / "lake", directory, seed)
     rounds.traffic(3, 700)
     rounds.requests_with_a_pause()
+    rounds.faults_of_another_outcome()
     rounds.play.work()
     assert_equals_fresh(rounds.play, with_ids=seed % 3 == 1)
 
@@ -253,6 +312,7 @@ def test_a_repeated_readout_equals_a_fresh_one(tmp_path, directory, monkeypatch,
         assert_equals_fresh(rounds.play, with_ids=seed % 3 == 1)
         assert stored_files(directory)
 
+    assert_units_are_independent(rounds.play)
     [manifest] = newest_manifests(rounds.play.storage)
     assert manifest.totals["unjoined.duplicate"] > 0
     assert {removal.rule for removal in manifest.removals} == {"forget", "EVIDENCE_KEEP_EVENTS"}
@@ -311,7 +371,7 @@ def test_a_segment_loses_the_events_that_a_close_has_decided(play, directory, co
     assert manifest.totals["joined"] > 0
     assert segments <= {segment.name for segment in manifest.segments}
 
-    directory.clear()
+    shutil.rmtree(directory.open())
     repeat(play)
     assert computed_calls == [200, 201]
 
@@ -351,23 +411,84 @@ def test_a_unit_changes_when_an_outage_reaches_its_calls(play, directory, monkey
     assert counts[0] - counts[1] == 40
 
 
+def test_a_units_faults_do_not_depend_on_the_outcomes_of_other_units(tmp_path, directory):
+    rounds = Rounds(tmp_path / "lake", directory, seed=0)
+    rounds.faults_of_another_outcome(day=0.1)
+    rounds.traffic(0.1, 10)
+    rounds.play.work()
+    read(rounds.play, is_repeated=True)
+
+    rounds.faults_of_the_call_outcome()
+    rounds.play.work()
+    entries = assert_equals_fresh(rounds.play)
+    refused = {unit for (_, _, unit), entry in entries.items() if json.loads(entry)["refused_answers"]}
+    assert len(refused) >= 29
+
+
 def test_only_the_owner_can_read_the_store(play, directory):
     repeat(play)
-    root = directory.create()
+    root = directory.open()
     assert {stat.S_IMODE(path.stat().st_mode) for path in (root, *root.rglob("*"))} == {0o700, 0o600}
 
 
-@pytest.mark.parametrize("share", [0.1, 0.6, 0.9])
+@pytest.mark.parametrize(("share", "share_converted_again"), [(0.5, 1), (0.9, 0.15), (1.1, 0)])
 @pytest.mark.nightly
-def test_the_store_takes_at_most_half_of_the_disk_limit(play, directory, monkeypatch, share):
+def test_a_full_store_keeps_its_files_and_converts_only_the_rest(
+    play, directory, monkeypatch, share, share_converted_again
+):
+    monkeypatch.setattr("unit_metrics.lake.pieces.MIN_PIECE_ROWS", 1)
+    for day in range(1, 7):
+        play.traffic(day, day + 0.5, 200)
+        play.work()
+    converted = []
+    read_piece = RowReader.read_piece
+    monkeypatch.setattr(RowReader, "read_piece", lambda *given: converted.append(given[1]) or read_piece(*given))
     expected = repeat(play)
-    capacity = round(share * size_of(directory.create()))
-    directory.clear()
+    piece_count = len(converted)
+    capacity = round(share * size_of(directory.open()))
+    shutil.rmtree(directory.open())
 
     monkeypatch.setenv("EVIDENCE_READOUT_DISK_LIMIT", str(2 * capacity))
-    for _ in range(2):
+    monkeypatch.setattr(directory, "_disk_limit", 2 * capacity)
+    rounds = []
+    for _ in range(4):
+        converted.clear()
         assert repeat(play) == nearly(expected)
-        assert size_of(directory.create()) <= capacity
+        directory.trim(scratch_bytes=0)
+        assert size_of(directory.open()) <= capacity
+        rounds.append((len(converted), stored_files(directory)))
+
+    assert rounds[2] == rounds[3]
+    converted_again, _ = rounds[3]
+    assert converted_again / piece_count == pytest.approx(share_converted_again, rel=0.6)
+
+
+def test_a_readout_has_as_much_scratch_space_beside_a_full_store(play, directory, monkeypatch):
+    monkeypatch.setenv("EVIDENCE_READOUT_DISK_LIMIT", "1000000")
+    repeat(play)
+    assert stored_files(directory)
+    with DiskBudget().reserve(1_000_000) as reservation:
+        assert reservation.size == 500_000
+
+
+def test_the_entries_of_unchanged_chunks_are_copied_one_chunk_at_a_time(play, directory, monkeypatch):
+    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_CHUNK", 100)
+    play.traffic(0.5, 1, 1_800)
+    play.work()
+    repeat(play)
+    allocated = []
+    compute = EntryComputer.__call__
+    compare = ChangedUnits._compare  # noqa: SLF001
+    monkeypatch.setattr(ChangedUnits, "_compare", lambda *given: note_memory() or compare(*given))
+    monkeypatch.setattr(EntryComputer, "__call__", lambda *given: note_memory() or compute(*given))
+
+    def note_memory():
+        allocated.append(pa.total_allocated_bytes())
+
+    repeat(play)
+    entry_bytes = sum(file.size for file in list_files(directory.open()) if not file.has_rows)
+    assert len(allocated) > 20
+    assert allocated[-1] - allocated[0] < entry_bytes / 10
 
 
 @pytest.mark.parametrize(
@@ -428,16 +549,37 @@ def test_deletions_reach_the_store_without_a_readout(play, directory, tmp_path, 
     play.traffic(2.9, 3, 10)
     play.work()
     repeat(play)
-    directory.follow(play.storage, newest_manifests(play.storage))
+    directory.follow_deletions()
     assert stored_files(directory)
 
     change(play, backup)
-    directory.follow(play.storage, newest_manifests(play.storage))
+    directory.follow_deletions()
     assert bool(stored_files(directory)) == (change is go_on)
+
+
+def test_a_readout_from_an_older_listing_is_no_restore(play, directory, monkeypatch):
+    older = newest_manifests(play.storage)
+    go_on(play, None)
+    repeat(play)
+    directory.follow_deletions()
+    files = stored_files(directory)
+
+    monkeypatch.setattr("unit_metrics.tasks.store.newest_manifests", lambda _: older)
+    repeat(play)
+    directory.follow_deletions()
+    assert stored_files(directory) == files != []
+
+
+def test_a_lake_that_cannot_be_read_empties_the_store(play, directory):
+    repeat(play)
+    (play.root / manifest_name(0, newest_manifests(play.storage)[0].seq + 1)).write_text("damaged")
+    with pytest.raises(DamagedFile):
+        directory.follow_deletions()
+    assert not stored_files(directory)
 
 
 def test_a_flag_without_readouts_leaves_the_store(play, directory, monkeypatch):
     repeat(play)
     monkeypatch.setattr("unit_metrics.tasks.store_directory.MAX_IDLE_S", -1)
-    directory.follow(play.storage, newest_manifests(play.storage))
+    directory.follow_deletions()
     assert not stored_files(directory)

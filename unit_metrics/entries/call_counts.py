@@ -17,6 +17,7 @@ from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,
     CallOutcomes,
     OutcomePreference,
+    UnitOutcomes,
     has_any_fault,
     outcome_preferences,
 )
@@ -169,7 +170,7 @@ def as_attempts(calls: UnitEvents) -> Attempts:
 
 def as_outcomes(readings: UnitEvents) -> CallOutcomes:
     columns = {name: readings[name] for name in ("time", *OUTCOME_COLUMNS)}
-    return CallOutcomes(unit=readings.unit, variation=readings["named"].astype(np.int64), **columns)
+    return UnitOutcomes(unit=readings.unit, variation=readings["named"].astype(np.int64), **columns)
 
 
 def find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:

@@ -7,9 +7,8 @@ a late record, a close that finds a duplicate, or a call that is no longer of th
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -26,6 +25,9 @@ from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.spans import ALL_TIME, is_during
 from unit_metrics.lake.hashing import Hashes
 from unit_metrics.tasks.store import ReadoutStore, StoreUnusable, key_of
+
+MAX_PENDING_UNITS: Final = 500_000
+"""The digests of this many units take 16 MB while their chunks wait for the kernel."""
 
 
 class UnitDigests(NamedTuple):
@@ -65,8 +67,9 @@ class _Chunk(NamedTuple):
     changed_rows: int
     reused_ids: Integers
     """A hash of the unit and the request key of each call whose request ID another unit of the chunk has too."""
-    kept: pa.Table | None
-    """The entries of the units that have not changed."""
+    unchanged: Hashes
+    earlier: pa.Table | None
+    """The entries of the last readout, which are memory-mapped."""
 
 
 @dataclass(frozen=True)
@@ -88,7 +91,9 @@ class ChangedUnits:
         pending: list[_Chunk] = []
         for number in units.chunks:
             pending.append(self._compare(key_of(task, units.chunk_count, number), *units.limits_of(number)))
-            if number == units.chunks[-1] or sum(chunk.changed_rows for chunk in pending) >= CALLS_PER_CHUNK:
+            is_enough_work = sum(chunk.changed_rows for chunk in pending) >= CALLS_PER_CHUNK
+            is_large = sum(len(chunk.digests.units) for chunk in pending) >= MAX_PENDING_UNITS
+            if is_enough_work or is_large or number == units.chunks[-1]:
                 yield from self._update(pending)
                 pending = []
 
@@ -104,12 +109,19 @@ class ChangedUnits:
         digests = UnitDigests.of(np.concatenate([calls["unit"], readings["unit"]]), np.concatenate(hashes))
 
         is_changed = np.ones(len(digests.units), bool)
-        kept = None
+        earlier = None
         if stored := self.store.load(key):
             earlier_digests, earlier = stored
             is_changed = ~digests.is_among(earlier_digests)
-            kept = earlier.filter(has_unit(earlier, digests.units[~is_changed].view(np.int64)))
-        return _Chunk(key, digests, digests.units[is_changed], int(digests.sizes[is_changed].sum()), reused_ids, kept)
+        return _Chunk(
+            key=key,
+            digests=digests,
+            changed=digests.units[is_changed],
+            changed_rows=int(digests.sizes[is_changed].sum()),
+            reused_ids=reused_ids,
+            unchanged=digests.units[~is_changed],
+            earlier=earlier,
+        )
 
     def _update(self, chunks: Sequence[_Chunk]) -> Iterator[pa.Table]:
         changed = np.concatenate([chunk.changed for chunk in chunks])
@@ -123,11 +135,13 @@ class ChangedUnits:
 
         for chunk in chunks:
             own = computed.filter(has_unit(computed, chunk.changed.view(np.int64))) if len(chunks) > 1 else computed
-            entries = _combine([own] if chunk.kept is None else [chunk.kept, own])
+            tables = [own]
+            if chunk.earlier is not None:
+                tables.insert(0, chunk.earlier.filter(has_unit(chunk.earlier, chunk.unchanged.view(np.int64))))
+            entries = _combine(tables)
             if not self.store.is_intact([*self.part.keys, chunk.key]):
                 raise StoreUnusable
-            with suppress(StoreUnusable):  # the next readout computes this chunk from the stored rows
-                self.store.save(chunk.key, [chunk.digests, entries])
+            self.store.save(chunk.key, [chunk.digests, entries])
             yield entries
 
 

@@ -219,7 +219,8 @@ def count_doubted_ids(
     def count(events: UnitEvents, is_doubted: Booleans) -> dict[str, Integers]:
         windows = EntryWindows(events, entering.unit, entering.time, grows_until)
         ranges = windows.ranges(window, -ALLOWED_EARLINESS).among(is_doubted)
-        first = {name: np.append(events[name][is_doubted], 0)[ranges.start] for name in ("time", "event_id")}
+        first_doubt = np.where(ranges.sizes > 0, ranges.start, -1)  # without a doubt, the 0 that is appended
+        first = {name: np.append(events[name][is_doubted], 0)[first_doubt] for name in ("time", "event_id")}
         return {"count": ranges.stop - ranges.start, **first}
 
     calls = requests.calls

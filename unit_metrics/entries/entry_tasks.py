@@ -66,8 +66,8 @@ class EntryTask:
     def _compute_changed(self, store: ReadoutStore, records: LakeRecords) -> ScratchBlocks[EntryTable]:
         timeless = replace(self.calls, query=without_times(self.calls.query))
         reader = RowReader(timeless, self.readings, records, self.units)
-        part = StoredPart.open(store, reader, self.chunk_bytes * self.units.chunk_count)
-        return self._as_blocks(ChangedUnits(store, part, self.compute).run(self.units))
+        with StoredPart.open(store, reader, self.chunk_bytes * self.units.chunk_count) as part:
+            return self._as_blocks(ChangedUnits(store, part, self.compute).run(self.units))
 
     def _compute_all(self, records: LakeRecords) -> ScratchBlocks[EntryTable]:
         def read_rows(units: UnitSlice) -> Iterator[pa.RecordBatch]:

@@ -1,10 +1,10 @@
 """Calls and readings as the store keeps them: in *runs* that are sorted by unit, with a hash of each row."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, Self
-from uuid import uuid4
 
 import numpy as np
 import numpy.typing as npt
@@ -18,7 +18,9 @@ from unit_metrics.kernel.arrays import hash_rows, is_set
 from unit_metrics.lake.hashing import Hashes, hash_ids
 from unit_metrics.lake.pieces import RecordPiece
 from unit_metrics.lake.record_selection import ROW_NUMBER, RecordSelection
-from unit_metrics.tasks.store import ReadoutStore, StoreUnusable, key_of
+from unit_metrics.tasks.limits import DISK
+from unit_metrics.tasks.store import ReadoutStore, StoreUnusable, key_of, scratch_directory
+from unit_metrics.tasks.store_directory import ROWS_SUFFIX, size_of
 
 ROWS_PER_RUN: Final = 400_000
 """A run is sorted in memory, where it takes about 100 MB."""
@@ -119,40 +121,65 @@ class StoredPart:
     readings: StoredRows
     identity: object
     """Says which units the part has, and how their rows were converted."""
-    keys: Sequence[str]
+    keys: list[str]
     """The files that have the rows."""
 
     @classmethod
-    def open(cls, store: ReadoutStore, reader: RowReader, estimated_bytes: int) -> Self:
-        """Load the rows of each piece, after converting those that the store lacks. Raises StoreUnusable."""
+    @contextmanager
+    def open(cls, store: ReadoutStore, reader: RowReader, estimated_bytes: int) -> Iterator[Self]:
+        """Load the rows of each piece, after converting those that the store lacks. Raises StoreUnusable.
+
+        Rows that the store cannot keep last as long as the block, in scratch space.
+        """
         records = reader.records
         converters = key_of(reader.calls, reader.readings)
-        missing = sum(piece.rows for piece in records.pieces() if not store.has(key_of(converters, piece.identity)))
-        if not store.reserve(estimated_bytes * missing // max(records.snapshot.rows, 1)):
-            raise StoreUnusable
+        part = cls(
+            calls=StoredRows(reader.calls.schema, ("unit", "time", "scopes", "request_key", "marks")),
+            readings=StoredRows(reader.readings.schema, ("unit", "time")),
+            identity=(converters, [manifest.partition for manifest in records.snapshot.manifests]),
+            keys=[],
+        )
 
-        calls = StoredRows(reader.calls.schema, ("unit", "time", "scopes", "request_key", "marks"))
-        readings = StoredRows(reader.readings.schema, ("unit", "time"))
-        keys = []
-
-        def add(key: str, rows: Iterable[pa.RecordBatch], is_open: Booleans | None = None) -> None:
-            keys.append(key)
-            for run in store.load_or_save(key, into_runs(rows)):
-                (calls if run.rows.schema == calls.schema else readings).add(run, is_open)
-
-        flag_key = reader.calls.contract.flag_key
-        have_ids = True
+        all_rows = missing_rows = sum(file.rows for file in records.snapshot.files if file.table == "unit_events")
         for piece in records.pieces():
-            add(key_of(converters, piece.identity), reader.read_piece(piece), piece.is_open)
-            if piece.is_open is not None:
-                have_ids &= store.remember(key_of("IDs", piece.identity), partial(_have_ids, piece, flag_key))
-        records.index.open_events_have_ids |= have_ids
+            all_rows += piece.rows
+            missing_rows += 0 if store.has(_key_of_rows(converters, piece)) else piece.rows
+        missing_bytes = estimated_bytes * missing_rows // max(all_rows, 1)
 
-        # Any row of the other sources may have changed. Their file lasts only as long as it is mapped.
-        temporary = uuid4().hex
-        add(temporary, reader.read_other_sources())
-        store.delete([temporary])
-        return cls(calls, readings, (converters, [manifest.partition for manifest in records.snapshot.manifests]), keys)
+        with DISK.reserve(missing_bytes) as reservation, scratch_directory() as scratch:
+            if reservation.size < missing_bytes:
+                raise StoreUnusable
+
+            def convert(rows: Iterable[pa.RecordBatch]) -> Iterator[RowRun]:
+                for run in into_runs(rows):
+                    yield run
+                    reservation.written = size_of(scratch)
+                    if DISK.must_give_up(reservation):
+                        raise StoreUnusable
+
+            have_ids = True
+            for piece in records.pieces():
+                key = _key_of_rows(converters, piece)
+                part.keys.append(key)
+                if (runs := store.load(key)) is None:
+                    runs = store.add_rows(key, convert(reader.read_piece(piece)), scratch)
+                part.add(runs, piece.is_open)
+                if piece.is_open is not None:
+                    check = partial(_have_ids, piece, reader.calls.contract.flag_key)
+                    have_ids &= store.remember(key_of("IDs", piece.identity), check)
+            records.index.open_events_have_ids |= have_ids
+
+            # Any row of the other sources may have changed, so they are never kept.
+            part.add(store.write_rows("other sources", convert(reader.read_other_sources()), scratch), None)
+            yield part
+
+    def add(self, runs: Iterable[RowRun], is_open: Booleans | None) -> None:
+        for run in runs:
+            (self.calls if run.rows.schema == self.calls.schema else self.readings).add(run, is_open)
+
+
+def _key_of_rows(converters: str, piece: RecordPiece) -> str:
+    return key_of(converters, piece.identity) + ROWS_SUFFIX
 
 
 def _have_ids(piece: RecordPiece, flag_key: str) -> bool:

@@ -2,7 +2,7 @@
 
 The flag file names the call outcome, but some services report latency or cost on another outcome. So each field is read
 from the outcomes with the highest `OutcomePreference` that have the field. For example, `latencyMs` of `task_done`
-counts only if no `ai_model_call` has that field.
+counts only if no `ai_model_call` has that field; in entries, no `ai_model_call` of the same unit.
 """
 
 from collections.abc import Mapping
@@ -246,12 +246,25 @@ class CallOutcomes(TimedOutcomes):
 
     def is_preferred(self, has_field: Booleans) -> Booleans:
         """Return the outcomes to read a field from: all bills, and the best rank among the outcomes with the field."""
-        highest = (self.preference * (has_field & ~self.is_bill)).max(initial=0)
+        highest = self._find_highest(self.preference * (has_field & ~self.is_bill))
         return np.asarray((self.preference == highest) | self.is_bill)
 
     def preferred_values(self, values: Floats) -> Floats:
         """Return a field's values, with NaN in the outcomes that are not preferred for that field."""
         return np.where(self.is_preferred(~np.isnan(values)), values, np.nan)
+
+    def _find_highest(self, ranks: Codes) -> Codes:
+        """Return the rank that an outcome must have to be preferred."""
+        return np.asarray(ranks.max(initial=0))
+
+
+class UnitOutcomes(CallOutcomes):
+    """Call outcomes that are ranked within each unit, so that no entry depends on the other units of its chunk."""
+
+    def _find_highest(self, ranks: Codes) -> Codes:
+        highest = np.zeros(self.unit.max(initial=0) + 1, ranks.dtype)
+        np.maximum.at(highest, self.unit, ranks)
+        return highest[self.unit]
 
 
 def has_any_fault(faults: Codes) -> Booleans:

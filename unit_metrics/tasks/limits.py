@@ -67,7 +67,7 @@ class DiskReservation:
 class DiskBudget:
     """Divides the space for temporary files among running tasks: the limit, or the free space if that is less.
 
-    The files of the command's other readouts, and its store, are subtracted from the limit.
+    The files of the command's other readouts are subtracted from the limit. Its store is not: that shrinks instead.
 
     Tasks reserve half of the space that kept results leave. A quarter is for wrong estimates, and a quarter for new
     results. For example, with a limit of 3 GB and 0.2 GB of results, two tasks of 0.7 GB run together, and a third
@@ -82,7 +82,7 @@ class DiskBudget:
     @contextmanager
     def reserve(self, wanted: int) -> Iterator[DiskReservation]:
         """Wait until the bytes are available or no other task runs, and then reserve as many of them as possible."""
-        if _read_disk_limit() is None:
+        if read_disk_limit() is None:
             wanted = min(wanted, _DEFAULT_TASK_BYTES)
         with self._changed:
             self._changed.wait_for(lambda: not self._running or wanted <= self._unreserved(_RESERVED_SHARE))
@@ -109,7 +109,7 @@ class DiskBudget:
         """Return what the running tasks leave of a share of the space."""
         with translate_temporary_file_errors():
             space = shutil.disk_usage(gettempdir()).free + sum(task.written for task in self._running)
-        if limit := _read_disk_limit():
+        if limit := read_disk_limit():
             space = min(space, limit - disk_of_others() - sum(self._kept.values()))
         taken = sum(max(task.size, task.written) for task in self._running)
         return max(int(space * share) - taken, 0)
@@ -118,12 +118,14 @@ class DiskBudget:
 DISK: Final = DiskBudget()
 
 
-def store_capacity(free_space: int) -> int:
-    """Return the most that the store may take: half of the limit, or of the free space if that is less."""
-    return int(min(_read_disk_limit() or _DEFAULT_STORE_LIMIT, free_space) * _STORE_SHARE)
+def store_capacity(limit: int | None, free_space: int, scratch_bytes: int = 0) -> int:
+    """Return the most that the store may take: half of the limit or of the free space, and what readouts leave."""
+    share = int(min(limit or _DEFAULT_STORE_LIMIT, free_space) * _STORE_SHARE)
+    return min(share, limit - scratch_bytes) if limit else share
 
 
-def _read_disk_limit() -> int | None:
+def read_disk_limit() -> int | None:
+    """Return this process's limit for temporary files. Raises SettingsError."""
     text = os.environ.get(DISK_LIMIT_VARIABLE)
     try:
         return parse_size(text) if text else None

@@ -15,10 +15,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager, suppress
 from dataclasses import fields, is_dataclass
+from functools import partial
 from hashlib import blake2b
 from mmap import ACCESS_READ, mmap
 from pathlib import Path
-from tempfile import NamedTemporaryFile
+from tempfile import NamedTemporaryFile, TemporaryDirectory
 from threading import Lock
 from types import NoneType
 from typing import IO, Any, Final
@@ -28,17 +29,22 @@ from pydantic import BaseModel
 
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
-from unit_metrics.tasks.limits import store_capacity
+from unit_metrics.tasks.limits import read_disk_limit, store_capacity
 from unit_metrics.tasks.scratch import StoredBlock, append_array
-from unit_metrics.tasks.store_directory import STORE_VARIABLE, list_tombstones, name_deletions, size_of
+from unit_metrics.tasks.store_directory import (
+    CHECKPOINTS_FILE,
+    STORE_VARIABLE,
+    encode_checkpoints,
+    list_files,
+    name_deletions,
+    size_of,
+)
 
 _NUMBER_BYTES: Final = 8
-_OVERHEAD_BYTES: Final = 100
-"""More than an array or a block takes for its alignment and its place in the index."""
 
 
 class StoreUnusable(Exception):
-    """The store is full, has vanished, or was changed while it was read. The caller must do without it."""
+    """The disk is full, or a file was changed while it was read. The caller must do without the store."""
 
 
 class ReadoutStore:
@@ -47,10 +53,9 @@ class ReadoutStore:
     def __init__(self, folder: Path, free_bytes: int) -> None:
         self._folder = folder
         self._lock = Lock()
-        self._unwritten = free_bytes
-        self._unreserved = free_bytes
-        self._used: dict[str, tuple[int, int]] = {}
-        """The inode and the modification time of each file that was loaded."""
+        self._free_bytes = free_bytes
+        self._used: dict[Path, tuple[int, int]] = {}
+        """The inode and the modification time of each file that was loaded or saved."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _no_store, ()
@@ -58,63 +63,16 @@ class ReadoutStore:
     def has(self, key: str) -> bool:
         return os.path.exists(self._folder / key)  # noqa: PTH110 - it never raises
 
-    def reserve(self, size: int) -> bool:
-        """Reserve about as many bytes as a task will add, and return whether they are free."""
-        with self._lock:
-            fits = size <= self._unreserved
-            self._unreserved -= size * fits
-        return fits
-
     def load(self, key: str) -> list[Any] | None:
         """Return the blocks of a file, whose arrays are memory-mapped; None if the file is missing or damaged."""
-        try:
-            with (self._folder / key).open("rb") as file:
-                version = _version_of(os.fstat(file.fileno()))
-                content = memoryview(mmap(file.fileno(), 0, access=ACCESS_READ, trackfd=False))
-        except OSError, ValueError:  # an empty file cannot be mapped
-            return None
-
-        content, checksum = _split_number(content)
-        if checksum != _checksum(key, content):
-            return None
-        self._used[key] = version
-        content, index_start = _split_number(content)
-        blocks: list[StoredBlock] = pickle.loads(content[index_start:])  # noqa: S301 - our own, in a private directory
-        return [block.load(content) for block in blocks]
+        return self._load(self._folder / key)
 
     def save(self, key: str, blocks: Iterable[object]) -> None:
-        """Add or replace a file. Raises StoreUnusable, and the errors of `blocks`."""
-        path = self._folder / key
-        with suppress(OSError):
-            size = path.stat().st_size
-            path.unlink()
-            self._take(-size)
-
-        with _as_unusable():
-            file = NamedTemporaryFile(delete=False)  # noqa: SIM115 - closed below
-        try:
-            index = [self._write(file, block) for block in blocks]
-            with _as_unusable():
-                file.write(pickle.dumps(index) + file.tell().to_bytes(_NUMBER_BYTES))
-                file.flush()
-                with mmap(file.fileno(), 0, access=ACCESS_READ) as content:
-                    checksum = _checksum(key, content)
-                file.write(checksum.to_bytes(_NUMBER_BYTES))
-                file.flush()
-                Path(file.name).replace(path)
-                self._used[key] = _version_of(os.fstat(file.fileno()))
-        finally:
-            Path(file.name).unlink(missing_ok=True)
-            with suppress(OSError):  # closing writes the buffer, which fails again on a full disk
-                file.close()
-
-    def load_or_save(self, key: str, blocks: Iterable[object]) -> list[Any]:
-        """Return the blocks of a file. `blocks` is only read if the file is missing. Raises StoreUnusable."""
-        if (stored := self.load(key)) is None:
-            self.save(key, blocks)
-            if (stored := self.load(key)) is None:
-                raise StoreUnusable
-        return stored
+        """Add or replace a result, if possible. It may displace rows; see `StoreDirectory.trim`."""
+        with suppress(OSError, StoreUnusable), scratch_directory() as scratch:
+            _write(scratch / key, blocks)
+            with self._lock:
+                self._move_in(scratch / key)
 
     def remember[Result](self, key: str, compute: Callable[[], Result]) -> Result:
         """Return a stored result, or else compute it, and store it if possible."""
@@ -122,43 +80,64 @@ class ReadoutStore:
         if stored and self.is_intact([key]):
             return stored[0]
         result = compute()
-        with suppress(StoreUnusable):
-            self.save(key, [result])
+        self.save(key, [result])
         return result
+
+    def add_rows(self, key: str, blocks: Iterable[object], scratch: Path) -> list[Any]:
+        """Like `write_rows`, and then keep the file if it fits. Rows that do not fit are converted again next time."""
+        loaded = self.write_rows(key, blocks, scratch)
+        with suppress(OSError), self._lock:
+            if (scratch / key).stat().st_size <= self._free_bytes:
+                self._move_in(scratch / key)
+        return loaded
+
+    def write_rows(self, key: str, blocks: Iterable[object], scratch: Path) -> list[Any]:
+        """Write blocks to a scratch directory, and return them memory-mapped. Raises StoreUnusable, or their errors."""
+        _write(scratch / key, blocks)
+        if (loaded := self._load(scratch / key)) is None:
+            raise StoreUnusable
+        return loaded
 
     def is_intact(self, keys: Iterable[str]) -> bool:
         """Return whether nothing has written to these files since they were loaded. Deleting them does no harm."""
-        for key in keys:
+        for path in map(self._folder.joinpath, keys):
             with suppress(OSError, KeyError):
-                inode, modified_at = _version_of((self._folder / key).stat())
-                loaded_inode, loaded_modified_at = self._used[key]
+                inode, modified_at = _version_of(path.stat())
+                loaded_inode, loaded_modified_at = self._used[path]
                 if inode == loaded_inode and modified_at != loaded_modified_at:
                     return False
         return True
 
-    def delete(self, keys: Iterable[str]) -> None:
-        for key in keys:
-            with suppress(OSError):
-                (self._folder / key).unlink()
-
     def delete_unused(self) -> None:
         """Delete the files that this readout has neither loaded nor saved."""
-        with suppress(OSError):
-            self.delete({path.name for path in self._folder.iterdir()} - self._used.keys())
+        for file in list_files(self._folder):
+            if file.path not in self._used:
+                with suppress(OSError):
+                    file.path.unlink()
 
-    def _write(self, file: IO[bytes], block: object) -> StoredBlock:
-        buffers: list[pickle.PickleBuffer] = []
-        pickled = pickle.dumps(block, protocol=5, buffer_callback=buffers.append)
-        arrays = [buffer.raw() for buffer in buffers]
-        self._take(len(pickled) + sum(len(array) + _OVERHEAD_BYTES for array in arrays) + _OVERHEAD_BYTES)
-        with _as_unusable():
-            return StoredBlock(pickled, [append_array(file, array) for array in arrays])
+    def _load(self, path: Path) -> list[Any] | None:
+        try:
+            with path.open("rb") as file:
+                version = _version_of(os.fstat(file.fileno()))
+                content = memoryview(mmap(file.fileno(), 0, access=ACCESS_READ, trackfd=False))
+        except OSError, ValueError:  # an empty file cannot be mapped
+            return None
 
-    def _take(self, size: int) -> None:
-        with self._lock:
-            if size > self._unwritten:
-                raise StoreUnusable
-            self._unwritten -= size
+        content, checksum = _split_number(content)
+        if checksum != _checksum(path.name, content):
+            return None
+        self._used[path] = version
+        content, index_start = _split_number(content)
+        blocks: list[StoredBlock] = pickle.loads(content[index_start:])  # noqa: S301 - our own, in a private directory
+        return [block.load(content) for block in blocks]
+
+    def _move_in(self, draft: Path) -> None:
+        path = self._folder / draft.name
+        status = draft.stat()
+        replaced_bytes = path.stat().st_size if path.exists() else 0
+        draft.replace(path)
+        self._used[path] = _version_of(status)
+        self._free_bytes -= status.st_size - replaced_bytes
 
 
 @contextmanager
@@ -171,16 +150,30 @@ def open_store(location: str, flag: str) -> Iterator[ReadoutStore | None]:
     with suppress(KeyError, OSError):
         root = Path(os.environ[STORE_VARIABLE])
         storage = open_storage(location)
-        folder = root / name_deletions(list_tombstones(storage), newest_manifests(storage)) / key_of(location, flag)
+        manifests = newest_manifests(storage)
+        folder = root / name_deletions(storage, manifests) / key_of(location, flag)
         for directory in (root, folder.parent, folder):
             directory.mkdir(mode=0o700, exist_ok=True)
-        os.utime(folder)
+        with NamedTemporaryFile(delete_on_close=False) as draft:
+            draft.write(encode_checkpoints(manifests))
+            draft.close()
+            Path(draft.name).replace(folder / CHECKPOINTS_FILE)
+
         size = size_of(root)
-        store = ReadoutStore(folder, max(store_capacity(shutil.disk_usage(root).free + size) - size, 0))
+        store = ReadoutStore(folder, store_capacity(read_disk_limit(), shutil.disk_usage(root).free + size) - size)
 
     yield store
     if store:
         store.delete_unused()
+
+
+@contextmanager
+def scratch_directory() -> Iterator[Path]:
+    """Yield a directory for files that are not in the store yet, and then delete it. Raises StoreUnusable."""
+    with _as_unusable():
+        directory = TemporaryDirectory(ignore_cleanup_errors=True)
+    with directory as name:
+        yield Path(name)
 
 
 def key_of(*inputs: object) -> str:
@@ -207,6 +200,31 @@ def _describe(value: Any) -> str:  # noqa: ANN401 - any value
         case _:
             return repr(value)
     return f"{type(value).__name__}({','.join(map(_describe, parts))})"
+
+
+def _write(path: Path, blocks: Iterable[object]) -> None:
+    """Write blocks, their index and a checksum. Raises StoreUnusable, and the errors of `blocks`."""
+    with _as_unusable():
+        file = open(path, "w+b", opener=partial(os.open, mode=0o600))  # noqa: SIM115 - closed below
+    try:
+        index = [_write_block(file, block) for block in blocks]
+        with _as_unusable():
+            file.write(pickle.dumps(index) + file.tell().to_bytes(_NUMBER_BYTES))
+            file.flush()
+            with mmap(file.fileno(), 0, access=ACCESS_READ) as content:
+                checksum = _checksum(path.name, content)
+            file.write(checksum.to_bytes(_NUMBER_BYTES))
+            file.flush()
+    finally:
+        with suppress(OSError):  # closing writes the buffer, which fails again on a full disk
+            file.close()
+
+
+def _write_block(file: IO[bytes], block: object) -> StoredBlock:
+    buffers: list[pickle.PickleBuffer] = []
+    pickled = pickle.dumps(block, protocol=5, buffer_callback=buffers.append)
+    with _as_unusable():
+        return StoredBlock(pickled, [append_array(file, buffer.raw()) for buffer in buffers])
 
 
 def _no_store() -> None:

@@ -4,89 +4,129 @@ It has a folder for each state of the lake's deletions, and in that a folder for
 before `evidence forget` cannot leave rows among those of later readouts.
 """
 
+import json
+import logging
 import math
 import os
 import shutil
+import threading
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from contracts.durations import Instant
+from sinks.committing.cached_files import drop_unlisted
+from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.folders import Folder
-from sinks.storage import Storage
+from sinks.storage import Storage, open_storage
 from sinks.storage.temporary import process_directory
+from unit_metrics.tasks.limits import store_capacity
+
+log = logging.getLogger(__name__)
 
 STORE_VARIABLE: Final = "_EVIDENCE_STORE"
 """Names the directory to a child process."""
 
-CHECK_INTERVAL_S: Final = 20
-"""The least time between two looks for deletions, each of which is a request to a bucket."""
+ROWS_SUFFIX: Final = ".rows"
+"""Marks the files of converted rows. They save the least time per byte, so they are the first to be deleted."""
+
+CHECKPOINTS_FILE: Final = "checkpoints"
+"""Says in a flag's folder which checkpoints its last readout has read."""
+
+CHECK_INTERVAL_S: Final = 45
+"""The time between two looks for deletions, each of which takes a few requests to a bucket."""
 
 MAX_IDLE_S: Final = 24 * 3_600
 """The files of a flag are deleted if it has had no readout for this long."""
 
+_TRIM_INTERVAL_S: Final = 1
+
+
+class StoredFile(NamedTuple):
+    """A file of the store. Files sort in the order in which they are kept."""
+
+    has_rows: bool
+    size: int
+    path: Path
+
 
 class StoreDirectory:
-    """Measures and empties the store of this process."""
+    """Keeps a command's store within its limit, and deletes what has left the lake. Close it after use.
 
-    def __init__(self) -> None:
+    A thread of its own looks for deletions, since a command may not read the lake for hours.
+    """
+
+    def __init__(self, lake: str, disk_limit: int | None) -> None:
+        self._lake = lake
+        self._disk_limit = disk_limit
         self._path: Path | None = None
-        self._checkpoints: dict[int, tuple[int, Instant]] = {}
-        self._checked_at = self._measured_at = -math.inf
-        self._size = 0
+        self._trimmed_at = -math.inf
+        self._lock = threading.Lock()
+        self._is_closed = threading.Event()
 
-    def create(self) -> Path:
+    def open(self) -> Path:
         """Return the path for child processes, in a private directory. Raises TemporaryFilesFailed."""
-        self._path = process_directory() / "store"
-        return self._path
+        with self._lock:
+            path = process_directory() / f"store-{id(self):x}"
+            if self._path is None:
+                threading.Thread(target=self._watch, name="store", daemon=True).start()
+            self._path = path
+        return path
 
-    @property
-    def size(self) -> int:
-        """The bytes of all files, at most a second ago."""
-        if self._path and time.monotonic() >= self._measured_at + 1:
-            self._size = size_of(self._path)
-            self._measured_at = time.monotonic()
-        return self._size
-
-    def clear(self) -> None:
+    def close(self) -> None:
+        self._is_closed.set()
         if self._path:
             shutil.rmtree(self._path, ignore_errors=True)
-        self._size = 0
 
-    def follow(self, storage: Storage, manifests: Sequence[Manifest]) -> None:
-        """Delete what may have rows that have left the lake, and what is idle. Call it with each new snapshot."""
-        newest = {manifest.partition: (manifest.seq, manifest.committed_at) for manifest in manifests}
-        if not all(_may_follow(newest.get(partition), seen) for partition, seen in self._checkpoints.items()):
-            self.clear()  # the lake was restored
-        self._checkpoints = newest
-
-        folders = [*self._path.glob("*/*")] if self._path else []
-        if not folders or time.monotonic() < self._checked_at + CHECK_INTERVAL_S:
+    def trim(self, scratch_bytes: int, *, may_wait: bool = False) -> None:
+        """Delete just enough files to leave the running readouts their space. If it `may_wait`, only once a second."""
+        if self._path is None or (may_wait and time.monotonic() < self._trimmed_at + _TRIM_INTERVAL_S):
             return
-        current = name_deletions(list_tombstones(storage), manifests)
-        self._checked_at = time.monotonic()
-        for folder in folders:
-            with suppress(OSError):
-                if folder.parent.name != current:
-                    shutil.rmtree(folder.parent)
-                elif folder.stat().st_mtime < time.time() - MAX_IDLE_S:
-                    shutil.rmtree(folder)
+        self._trimmed_at = time.monotonic()
+        files = sorted(list_files(self._path))
+        size = sum(file.size for file in files)
+        with suppress(OSError):
+            capacity = store_capacity(self._disk_limit, shutil.disk_usage(self._path).free + size, scratch_bytes)
+            while files and size > capacity:
+                file = files.pop()
+                file.path.unlink(missing_ok=True)
+                size -= file.size
+
+    def follow_deletions(self) -> None:
+        """Delete the folders that are idle, or may have rows that have left the lake: all, if it cannot be read."""
+        if self._path is None or not self._path.is_dir():
+            return
+        # The folders are read before the lake. So a checkpoint that only they have was lost, as in a restore.
+        seen_by_folder = {folder: _read_checkpoints(folder) for folder in self._path.glob("*/*")}
+        kept = set[Path]()
+        try:
+            storage = open_storage(self._lake)
+            manifests = newest_manifests(storage)
+            deletions = name_deletions(storage, manifests)
+            for folder, seen in seen_by_folder.items():
+                if folder.parent.name == deletions and seen and _have_followed(manifests, seen):
+                    kept.add(folder)
+            drop_unlisted(self._lake, manifests)
+        finally:
+            for folder in seen_by_folder.keys() - kept:
+                shutil.rmtree(folder, ignore_errors=True)
+                with suppress(OSError):
+                    folder.parent.rmdir()
+
+    def _watch(self) -> None:
+        while not self._is_closed.wait(CHECK_INTERVAL_S):
+            try:
+                self.follow_deletions()
+            except Exception as error:  # noqa: BLE001 - the command's other work reports a lake that cannot be read
+                log.debug("the store cannot follow the lake: %s", error)
 
 
-STORE: Final = StoreDirectory()
-
-
-def list_tombstones(storage: Storage) -> list[str]:
-    """Return names that `evidence forget` changes at its end, also if it has only renamed IDs in the rows of others."""
-    return [*storage.list(Folder.FORGOTTEN)]
-
-
-def name_deletions(tombstones: Sequence[str], manifests: Iterable[Manifest]) -> str:
+def name_deletions(storage: Storage, manifests: Iterable[Manifest]) -> str:
     """Return a name that changes whenever rows are deleted from a lake, or another lake takes its place."""
+    tombstones = [*storage.list(Folder.FORGOTTEN)]  # they change also if `forget` has only renamed IDs in other rows
     deletions = {
         (manifest.lake_id, manifest.totals.get("removed", 0), manifest.removals[-1].at if manifest.removals else 0)
         for manifest in manifests
@@ -94,16 +134,39 @@ def name_deletions(tombstones: Sequence[str], manifests: Iterable[Manifest]) -> 
     return blake2b(repr((tombstones, sorted(deletions))).encode(), digest_size=8).hexdigest()
 
 
-def size_of(directory: Path) -> int:
-    """Return the bytes of all files below a directory, which other processes may change meanwhile."""
-    size = 0
+def encode_checkpoints(manifests: Iterable[Manifest]) -> bytes:
+    """Return the content of a `CHECKPOINTS_FILE`."""
+    return json.dumps([(manifest.partition, manifest.seq, manifest.committed_at) for manifest in manifests]).encode()
+
+
+def list_files(directory: Path) -> list[StoredFile]:
+    """Return the rows and results below a directory, which other processes may change meanwhile."""
+    files = []
     for folder, _, names in os.walk(directory):
-        for name in names:
+        for path in (Path(folder, name) for name in names if name != CHECKPOINTS_FILE):
             with suppress(OSError):
-                size += Path(folder, name).stat().st_size
-    return size
+                files.append(StoredFile(path.suffix == ROWS_SUFFIX, path.stat().st_size, path))
+    return files
 
 
-def _may_follow(checkpoint: tuple[int, Instant] | None, earlier: tuple[int, Instant]) -> bool:
-    """Return whether a checkpoint, given as its number and time, is an earlier one or has a higher number."""
-    return checkpoint is not None and (checkpoint == earlier or checkpoint[0] > earlier[0])
+def size_of(directory: Path) -> int:
+    return sum(file.size for file in list_files(directory))
+
+
+def _read_checkpoints(folder: Path) -> list[tuple[int, int, int]]:
+    """Return the partition, number and time of a folder's checkpoints; none if it is idle or damaged."""
+    with suppress(OSError, ValueError, TypeError):
+        file = folder / CHECKPOINTS_FILE
+        if file.stat().st_mtime >= time.time() - MAX_IDLE_S:
+            return [(int(partition), int(seq), int(at)) for partition, seq, at in json.loads(file.read_bytes())]
+    return []
+
+
+def _have_followed(manifests: Sequence[Manifest], seen: Iterable[tuple[int, int, int]]) -> bool:
+    """Return whether each partition still has a checkpoint that was seen, or one with a higher number."""
+    newest = {manifest.partition: manifest for manifest in manifests}
+    for partition, seq, committed_at in seen:
+        manifest = newest.get(partition)
+        if manifest is None or manifest.seq < seq or (manifest.seq == seq and manifest.committed_at != committed_at):
+            return False
+    return True

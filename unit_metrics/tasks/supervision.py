@@ -45,7 +45,7 @@ def report_progress() -> None:
 
 
 def disk_of_others() -> int:
-    """Return the bytes of temporary files that the parent's other readouts and its store have now."""
+    """Return the bytes of temporary files that the parent's other readouts have now."""
     with suppress(KeyError, OSError):
         return int(Path(os.environ[SUPERVISION_VARIABLE], _DISK_OF_OTHERS).read_text())
     return 0

@@ -2,7 +2,6 @@
 
 import gc
 import os
-import shutil
 import sys
 import threading
 import time
@@ -14,7 +13,6 @@ from typing import Any, Final, NamedTuple
 
 from contracts.errors import EvidenceError, ReadoutAborted, as_disk_full_error
 from operations.libraries import trim_libraries
-from unit_metrics.tasks.store_directory import STORE_VARIABLE
 
 MODULE: Final = __spec__.name
 
@@ -59,10 +57,9 @@ def call_for_reply(function: Callable[[], object]) -> Reply:
 
 
 def _exit_with_parent(parent_id: int) -> None:
-    """End this process, also during a call, once the parent was killed. Delete the parent's store."""
+    """End this process, also during a call, once the parent was killed."""
     while os.getppid() == parent_id:
         time.sleep(1)
-    shutil.rmtree(os.environ[STORE_VARIABLE], ignore_errors=True)
     os._exit(1)
 
 

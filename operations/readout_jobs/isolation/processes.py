@@ -4,7 +4,7 @@ A readout must fail before its command does. On a machine, the kernel kills the 
 Kubernetes kills the whole container instead, and evicts a pod whose volume is full. So the parent watches the child's
 memory and temporary files, and kills it before either happens. The child adapts its tasks to the same limits, so this
 is the last resort; see `unit_metrics.tasks.limits`. All running readouts of a command share these limits.
-The store counts towards the limit of the disk too, and is emptied before any readout is aborted.
+The store counts towards the limit of the disk too, and shrinks as far as readouts need its space.
 """
 
 import logging
@@ -25,12 +25,13 @@ from typing import Final
 
 from contracts.errors import EvidenceError, ReadoutAborted
 from operations.readout_jobs.isolation.child import MODULE, Reply
+from operations.readout_jobs.isolation.cleaner import start_cleaner
 from operations.readout_jobs.isolation.usage import memory_of, temporary_files_of
 from sinks.storage.file_cache import sharing_environment
 from sinks.storage.shared_reads import current_scope
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.tasks.limits import CONTAINER, DISK_LIMIT_VARIABLE, memory_left_in
-from unit_metrics.tasks.store_directory import STORE, STORE_VARIABLE
+from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory
 from unit_metrics.tasks.supervision import SUPERVISION_VARIABLE, Supervision
 
 log = logging.getLogger(__name__)
@@ -55,14 +56,22 @@ class ReadoutProcesses:
     """Computes up to `count` readouts at a time, for callers in any thread. Children start on demand and are reused."""
 
     def __init__(
-        self, count: int, disk_limit: int | None, *, has_low_priority: bool = False, container: Path = CONTAINER
+        self,
+        count: int,
+        disk_limit: int | None,
+        store: StoreDirectory | None = None,
+        *,
+        has_low_priority: bool = False,
+        container: Path = CONTAINER,
     ) -> None:
         """Prepare `count` places for children, without starting any.
 
-        `disk_limit` is in bytes. On a busy machine, a readout with a low priority is ten times slower.
+        `disk_limit` is in bytes. Repeated readouts use the command's `store`. On a busy machine, a readout with a low
+        priority is ten times slower.
         """
         self._count = count
         self._disk_limit = disk_limit
+        self._store = store
         self._niceness = _LOW_PRIORITY if has_low_priority else 0
         self._container = container
         self._idle = LifoQueue[_Child | None]()  # None is a place for a new child
@@ -128,12 +137,14 @@ class ReadoutProcesses:
                 child.counted_cpu_s = child.cpu_s
                 _busy.discard(child)  # only now has a killed child freed its memory
             self._idle.put(reusable)
+        if self._store:
+            self._store.trim(sum(other.file_bytes for other in _busy.copy()))
         return reply
 
     def _start(self) -> _Child:
         if self._is_stopped:
             raise ReadoutAborted(_STOPPING)
-        return _Child(self._niceness, self._disk_limit)
+        return _Child(self._niceness, self._disk_limit, self._store)
 
     def _await_reply(self, child: _Child, function: Callable[[], object]) -> Reply:
         """Send a function to a child, and return its reply. Raises ReadoutAborted if it dies or exceeds a limit."""
@@ -163,8 +174,8 @@ class ReadoutProcesses:
         child.measure_files()
         child.tell_disk_of_others()
         sizes = [other.file_bytes for other in _busy.copy()]
-        if self._disk_limit and sum(sizes) + STORE.size > self._disk_limit:
-            STORE.clear()
+        if self._store:
+            self._store.trim(sum(sizes), may_wait=True)
         if self._disk_limit and sum(sizes) > self._disk_limit and child.file_bytes == max(sizes):
             limit = f"{self._disk_limit / 1e6:,.0f} MB"
             raise ReadoutAborted(
@@ -177,13 +188,14 @@ class ReadoutProcesses:
 class _Child:
     """A process that runs `child.py`, with its own temporary directory, and with the file cache of this process."""
 
-    def __init__(self, niceness: int, disk_limit: int | None) -> None:
+    def __init__(self, niceness: int, disk_limit: int | None, store: StoreDirectory | None) -> None:
         """Start the process. Raises ReadoutAborted or TemporaryFilesFailed."""
         with translate_temporary_file_errors():
             self.directory = Path(mkdtemp(prefix="readout-", dir=process_directory())).resolve()
         environment = sharing_environment() | {"TMPDIR": str(self.directory)}
         environment[SUPERVISION_VARIABLE] = str(self.directory)
-        environment[STORE_VARIABLE] = str(STORE.create())
+        if store:
+            environment[STORE_VARIABLE] = str(store.open())
         environment[DISK_LIMIT_VARIABLE] = str(disk_limit or "")
         try:
             self.connection, other_end = Pipe()
@@ -192,7 +204,7 @@ class _Child:
                     [sys.executable, "-P", "-m", MODULE, str(other_end.fileno()), str(os.getpid())],
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.DEVNULL,
-                    pass_fds=[other_end.fileno()],
+                    pass_fds=[other_end.fileno(), start_cleaner(self.directory.parent)],
                     env=environment,
                     process_group=0,  # Ctrl-C is for the parent
                 )
@@ -226,7 +238,7 @@ class _Child:
             self.progressed_at = time.monotonic()
 
     def tell_disk_of_others(self) -> None:
-        self._supervision.set_disk_of_others(STORE.size + sum(other.file_bytes for other in _busy - {self}))
+        self._supervision.set_disk_of_others(sum(other.file_bytes for other in _busy - {self}))
 
     def describe_death(self) -> str:
         """Return why the process has closed its connection."""
