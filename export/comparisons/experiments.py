@@ -53,6 +53,8 @@ class ExportedExperiment(msgspec.Struct, frozen=True, kw_only=True):
     complete_through: Instant | None
     is_removed: bool = False
     """Whether its rows of `results` say that the flag file was removed."""
+    has_filled_store: bool = False
+    """Whether the comparison began without stored rows, so that the next will cost far less."""
 
 
 @dataclass(frozen=True)
@@ -123,7 +125,8 @@ class Experiment:
 
     def may_wait(self, exported: ExportedExperiment) -> bool:
         """Return whether a slow comparison is as recent as the responder keeps those of the pages."""
-        if exported.inputs.cost <= MAX_QUICK_COST or exported.is_removed != self.is_removed:
+        is_slow = exported.inputs.cost > MAX_QUICK_COST and not exported.has_filled_store
+        if not is_slow or exported.is_removed != self.is_removed:
             return False
         pages_are_newer = self.inputs.stored is not None and self.inputs.stored.at > exported.inputs.at
         return (

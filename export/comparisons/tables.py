@@ -214,6 +214,7 @@ class ComparisonsExport:
             erasure=state.erasure,
             complete_through=state.complete_through,
             is_removed=experiment.is_removed,
+            has_filled_store=files.has_filled_store,
         )
         return exported, files
 

@@ -31,6 +31,7 @@ from tests.support.exported_tables import Exported, expire, forget
 from tests.support.pipeline.reports import worker_report
 from tests.support.readout.releases import COST, SOLVED, Play, at
 from tests.support.signals.example import SIGNAL
+from unit_metrics.tasks.store_directory import STORE_VARIABLE
 
 pytestmark = pytest.mark.slow
 
@@ -607,6 +608,16 @@ def test_a_slow_comparison_pauses_as_the_responders_do_but_not_after_a_deletion(
 
     forget(exported.play, "ada_77")
     assert lanes.round() == ["slow"]
+
+
+@pytest.mark.nightly
+def test_a_comparison_that_was_slow_because_it_filled_the_store_does_not_pause(exported, tmp_path, monkeypatch):
+    monkeypatch.setenv(STORE_VARIABLE, str(tmp_path / "store"))
+    exported.play.traffic(exported.play.now, exported.play.now + 0.1, 300)
+    exported.play.work()
+    lanes = Lanes(exported, MAX_QUICK_COST + 1)
+    assert [lanes.after_a_call(), lanes.after_a_call()] == [["quick"], ["slow"]]
+    assert lanes.round() == []
 
 
 @pytest.mark.nightly

@@ -225,6 +225,13 @@ class Rounds:
             tokens = self.chance.choice([50, 200])
             self.play.send("outcomes", day + MINUTE, unit, None, event="done", cost=2, outputTokens=tokens, **request)
 
+    def equal_events(self):
+        """Send events without an ID twice, with and without a timestamp."""
+        for day, unit, variation, _ in (self.chance.choice(self.sent), self.sent[-1]):
+            for fields in ({}, {}, {"timestamp": None}, {"timestamp": None}):
+                self.play.send("outcomes", day, unit, variation, event="done", cost=2, **fields)
+                self.play.date_last("outcomes", day)
+
     def only_control(self):
         since = self.play.now
         for number in range(20):
@@ -285,7 +292,7 @@ class Rounds:
 HAPPENINGS = (
     *(Rounds.late_events, Rounds.copies, Rounds.corrections, Rounds.flagless_events, Rounds.findings),
     *(Rounds.reused_request_ids, Rounds.only_control, Rounds.outage, Rounds.compaction, Rounds.forget),
-    *(Rounds.faults_of_the_call_outcome, Rounds.traces, Rounds.bills),
+    *(Rounds.faults_of_the_call_outcome, Rounds.traces, Rounds.bills, Rounds.equal_events),
     *(Rounds.retention, Rounds.edit, Rounds.damage, Rounds.kill),
 )
 

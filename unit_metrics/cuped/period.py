@@ -9,8 +9,8 @@ from sinks.snapshot import LakeSnapshot, group_partitions, snapshot_of_all_flags
 from sinks.storage import open_storage
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.lake.pieces import identify_files
 from unit_metrics.tasks.reader import ROWS_PER_PART, LakePart, SnapshotReader
-from unit_metrics.tasks.store import key_of
 
 
 def end_of_history(history: ExperimentHistory) -> Instant | None:
@@ -41,8 +41,8 @@ def read_once[Result](
     store = reader.flag.store
     if store is None:
         return read(_reader_of(reader, snapshot))
-    key = key_of(inputs, snapshot.selection, snapshot.files, [segment for _, segment in snapshot.segments])
-    return store.remember(key, lambda: read(_reader_of(reader, snapshot)))
+    files = identify_files([*snapshot.files, *(segment for _, segment in snapshot.segments)])
+    return store.remember((inputs, snapshot.selection, files), lambda: read(_reader_of(reader, snapshot)))
 
 
 def _reader_of(reader: SnapshotReader, snapshot: LakeSnapshot) -> SnapshotReader:

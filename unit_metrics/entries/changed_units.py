@@ -132,6 +132,8 @@ class ChangedUnits:
             ids = hash_rows(calls["unit"].to_numpy(), calls["request_key"].to_numpy())
             calls = with_reused_ids(calls, np.isin(ids, reused_ids))
         computed = self.compute(calls, self.part.readings.of_units(changed))
+        if not self.store.is_intact(self.part.keys):
+            raise StoreUnusable
 
         for chunk in chunks:
             own = computed.filter(has_unit(computed, chunk.changed.view(np.int64))) if len(chunks) > 1 else computed
@@ -139,7 +141,7 @@ class ChangedUnits:
             if chunk.earlier is not None:
                 tables.insert(0, chunk.earlier.filter(has_unit(chunk.earlier, chunk.unchanged.view(np.int64))))
             entries = _combine(tables)
-            if not self.store.is_intact([*self.part.keys, chunk.key]):
+            if not self.store.is_intact([chunk.key]):
                 raise StoreUnusable
             self.store.save(chunk.key, [chunk.digests, entries])
             yield entries

@@ -28,9 +28,13 @@ class RowReader:
         self._convert_exposures = calls.for_slice(records, units)
 
     def read_all(self) -> Iterator[pa.RecordBatch]:
+        have_ids = True
         for read, is_duplicate in ((self.records.read, False), (self.records.read_duplicates, True)):
             for selection, rows in read(self.calls.selection, self.readings.selection):
+                have_ids &= not rows["event_id"].null_count
                 yield self._convert(PieceEvents(selection, rows, is_duplicate))
+        if have_ids:
+            self.note_ids()
         yield from self.read_other_sources()
 
     def read_piece(self, piece: RecordPiece) -> Iterator[pa.RecordBatch]:
@@ -44,6 +48,11 @@ class RowReader:
         yield from map(self._convert_exposures, self.calls.read_facts(self.records))
         yield from self.readings.read_other_sources(self.records, self.units)
         self._check_tables_were_read()
+
+    def note_ids(self) -> None:
+        """Tell later tasks that each event which this class reads has an ID, which saves them a search."""
+        reads_all_events = self.readings.selection.kinds and not self.calls.events_since
+        self.records.index.events_have_ids |= bool(reads_all_events and self.records.has_pieces)
 
     def _convert(self, events: PieceEvents) -> pa.RecordBatch:
         if "exposure" in events.selection.kinds:

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Final, NamedTuple, Self
 
 import numpy as np
@@ -11,13 +10,12 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.wire.columns import KINDS
 from sinks.formats.arrays import Booleans, Integers, expand_ranges
 from unit_metrics.entries.row_reader import RowReader
 from unit_metrics.kernel.arrays import hash_rows, is_set
 from unit_metrics.lake.hashing import Hashes, hash_ids
 from unit_metrics.lake.pieces import RecordPiece
-from unit_metrics.lake.record_selection import ROW_NUMBER, RecordSelection
+from unit_metrics.lake.record_selection import ROW_NUMBER
 from unit_metrics.tasks.limits import DISK
 from unit_metrics.tasks.store import ReadoutStore, StoreUnusable, key_of, scratch_directory
 from unit_metrics.tasks.store_directory import ROWS_SUFFIX, size_of
@@ -36,6 +34,8 @@ class RowRun(NamedTuple):
     """A hash of all columns of each row."""
     row_numbers: npt.NDArray[np.int32] | None
     """The `ROW_NUMBER` of each row that comes from a segment."""
+    has_ids: bool = True
+    """Whether all its events have an ID."""
 
     @classmethod
     def of(cls, batches: Sequence[pa.RecordBatch]) -> Self:
@@ -48,7 +48,8 @@ class RowRun(NamedTuple):
 
         # Blocks stay in the processor's cache.
         blocks = pa.table(rows).to_batches(max_chunksize=32_768)
-        return cls(rows, np.concatenate([hash_rows(*map(_as_bits, block.columns)) for block in blocks]), row_numbers)
+        hashes = np.concatenate([hash_rows(*map(_as_bits, block.columns)) for block in blocks])
+        return cls(rows, hashes, row_numbers, has_ids=bool(rows["call_id"].to_numpy().all()))
 
 
 def into_runs(batches: Iterable[pa.RecordBatch]) -> Iterator[RowRun]:
@@ -164,10 +165,9 @@ class StoredPart:
                 if (runs := store.load(key)) is None:
                     runs = store.add_rows(key, convert(reader.read_piece(piece)), scratch)
                 part.add(runs, piece.is_open)
-                if piece.is_open is not None:
-                    check = partial(_have_ids, piece, reader.calls.contract.flag_key)
-                    have_ids &= store.remember(key_of("IDs", piece.identity), check)
-            records.index.open_events_have_ids |= have_ids
+                have_ids &= all(run.has_ids for run in runs)
+            if have_ids:
+                reader.note_ids()
 
             # Any row of the other sources may have changed, so they are never kept.
             part.add(store.write_rows("other sources", convert(reader.read_other_sources()), scratch), None)
@@ -180,11 +180,6 @@ class StoredPart:
 
 def _key_of_rows(converters: str, piece: RecordPiece) -> str:
     return key_of(converters, piece.identity) + ROWS_SUFFIX
-
-
-def _have_ids(piece: RecordPiece, flag_key: str) -> bool:
-    selection = RecordSelection(flag_key, KINDS, ["event_id", "event_time"])
-    return not any(events.rows["event_id"].null_count for events in piece.read(selection))
 
 
 def _as_bits(column: pa.Array) -> Integers:

@@ -22,7 +22,7 @@ from unit_metrics.lake.metrics import EventName
 from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
-from unit_metrics.tasks.store import ReadoutStore, key_of
+from unit_metrics.tasks.store import key_of
 from unit_metrics.tasks.summaries import Extent, merge_all
 
 _FLAGLESS_EVENTS: Final = f"""
@@ -94,7 +94,7 @@ class FlagSurvey:
     def read(cls, reader: SnapshotReader, contract: Contract, named_settings: Iterable[str]) -> Self:
         """Count a flag's rows. `named_settings` are the route settings that any version of its flag file names."""
         traffic_query = TrafficQuery.of(reader.metadata, contract.flag_key, named_settings)
-        survey_part = partial(_survey_part, traffic_query, contract.attributes is None, reader.flag.store)
+        survey_part = partial(_survey_part, traffic_query, contract.attributes is None)
         parts = reader.map(survey_part, "Reading traffic")
 
         events = merge_all(part.events for part in parts)
@@ -131,15 +131,13 @@ class FlagSurvey:
 def _survey_part(
     traffic_query: TrafficQuery,
     with_attributes: bool,  # noqa: FBT001 - bound by `partial`
-    store: ReadoutStore | None,
     records: LakeRecords,
 ) -> _PartSurvey:
     flag_key = traffic_query.flag_key
-    if store and records.has_pieces:
+    if records.cache and records.has_pieces:
+        query_key = key_of(traffic_query)
         counts = [
-            store.remember(
-                key_of(traffic_query, piece.counted_identity), partial(_count, traffic_query, piece.read_counted)
-            )
+            records.remember((query_key, piece.counted_identity), partial(_count, traffic_query, piece.read_counted))
             for piece in records.pieces()
         ]
     else:

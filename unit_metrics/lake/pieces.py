@@ -3,12 +3,12 @@
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from itertools import groupby
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 import pyarrow as pa
 
-from sinks.committing.manifest import FileRef
+from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import Booleans
 from sinks.formats.tables import day_of
 from unit_metrics.lake.batches import filter_batch
@@ -25,6 +25,15 @@ class PieceEvents(NamedTuple):
     rows: pa.RecordBatch
     is_duplicate: bool = False
     """Whether the join has found them to be duplicates."""
+    is_unjoined: bool = False
+    """Whether the join has found that they belong to no fact, like duplicates."""
+
+
+class ResultCache(Protocol):
+    """Keeps results from one readout to the next."""
+
+    def remember[Result](self, inputs: object, compute: Callable[[], Result]) -> Result:
+        """Return the result of an earlier call with equal `inputs`, or else compute it."""
 
 
 class RecordPiece(NamedTuple):
@@ -40,7 +49,7 @@ class RecordPiece(NamedTuple):
 
     def read_counted(self, *selections: RecordSelection) -> Iterator[tuple[RecordSelection, pa.RecordBatch]]:
         """Yield this piece's share of `LakeRecords.read`."""
-        for selection, rows, is_duplicate in self.read(*selections):
+        for selection, rows, is_duplicate, _ in self.read(*selections):
             counted = rows if self.is_open is None else filter_batch(rows, self.is_open[rows[ROW_NUMBER].to_numpy()])
             if len(counted) and not is_duplicate:
                 yield selection, counted
@@ -49,6 +58,11 @@ class RecordPiece(NamedTuple):
     def counted_identity(self) -> object:
         """Like `identity`, for `read_counted`."""
         return self.identity, self.is_open is not None and blake2b(np.packbits(self.is_open).tobytes()).hexdigest()
+
+
+def identify_files(files: Iterable[FileRef | SegmentRef]) -> object:
+    """Return a value that is equal only for the same files with the same content."""
+    return [(file.name, file.size, file.crc32) for file in files]
 
 
 def group_files(files: Iterable[FileRef]) -> Iterator[list[FileRef]]:

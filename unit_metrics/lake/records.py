@@ -3,7 +3,7 @@
 DuckDB evaluates an expression once per row. With dictionary codes, a readout evaluates it once per distinct value.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
@@ -31,7 +31,7 @@ from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translated_file_errors
 from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.open_events import OpenEvents
-from unit_metrics.lake.pieces import PieceEvents, RecordPiece, group_files
+from unit_metrics.lake.pieces import PieceEvents, RecordPiece, ResultCache, group_files, identify_files
 from unit_metrics.lake.record_selection import ROW_NUMBER, RecordSelection, keep_selected_times
 from unit_metrics.lake.segment_rows import QueryableSegment, SmallSegments
 from unit_metrics.lake.table_files import ColumnsByKind, TableFileReader
@@ -49,8 +49,8 @@ class RecordIndex:
     """For each segment, which of its events are still open."""
     may_lack_keys: bool | None = None
     """Whether any event was stored in the lake formats 1 and 2, which had no checksums; None until that is known."""
-    open_events_have_ids: bool = False
-    """Whether a reader has seen an ID in every open event."""
+    events_have_ids: bool = False
+    """Whether a reader has seen an ID in every event of the flag."""
 
 
 @dataclass(frozen=True)
@@ -60,6 +60,7 @@ class LakeRecords(LakeSource):
     index: RecordIndex = field(default_factory=RecordIndex)
     concurrent_readers: int = 1
     """How many readers share the machine's cores."""
+    cache: ResultCache | None = None
     _opened: ExitStack = field(default_factory=ExitStack)
 
     def close(self) -> None:
@@ -117,13 +118,19 @@ class LakeRecords(LakeSource):
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
             yield from self._select_events(selections, filter_batch(rows, _is_duplicate(rows)), "event_time")
 
+    def remember[Result](self, inputs: object, compute: Callable[[], Result]) -> Result:
+        """Compute a result from some files, or take it from the last readout. `inputs` must identify these files."""
+        if self.cache is None or self.snapshot.end_offsets:  # with these, a file's rows depend on the snapshot
+            return compute()
+        return self.cache.remember(inputs, compute)
+
     @property
     def has_pieces(self) -> bool:
-        """Whether each file's events can be read on their own, and are the same as in any other snapshot."""
+        """Whether `pieces` have the events of `read` and `read_duplicates`, and the same as in any other snapshot."""
         return not (self.snapshot.end_offsets or self._may_lack_keys())
 
     def pieces(self) -> Iterator[RecordPiece]:
-        """Yield the events of `read` and `read_duplicates` in pieces. It requires `has_pieces`."""
+        """Yield the stored events with a flag, in pieces."""
         selection = self.snapshot.selection
         times = selection if selection and selection.closed_at is not None else None
         with translated_file_errors(self.location):
@@ -131,9 +138,9 @@ class LakeRecords(LakeSource):
                 identity = times, self.snapshot.generation, segment.identity
                 yield RecordPiece(identity, len(is_open), partial(self._read_segment, segment), to_mask(is_open))
 
-        for files in group_files(file for file in self.snapshot.files if file.table in DECIDED_TABLES):
-            identity_of_files = times, [(file.name, file.size, file.crc32) for file in files]
-            yield RecordPiece(identity_of_files, sum(file.rows for file in files), partial(self._read_files, files))
+        for files in self._group_decided_files():
+            rows = sum(file.rows for file in files)
+            yield RecordPiece((times, identify_files(files)), rows, partial(self._read_files, files))
 
     def query(self, sql: str) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a query of the views. It starts when the first batch is requested."""
@@ -176,27 +183,38 @@ class LakeRecords(LakeSource):
 
     def _may_lack_keys(self) -> bool:
         if self.index.may_lack_keys is None:
-            self.index.may_lack_keys = any(batch["checksum"].null_count for batch in self._read_checksums())
+            self.index.may_lack_keys = any(self._find_missing_checksums())
         return self.index.may_lack_keys
 
-    def _read_checksums(self) -> Iterator[pa.RecordBatch]:
+    def _find_missing_checksums(self) -> Iterator[bool]:
+        """Yield for each piece whether any of its events has no checksum."""
+
+        def check(identity: object, batches: Iterable[pa.RecordBatch]) -> bool:
+            return self.remember(("checksums", identity), lambda: any(rows["checksum"].null_count for rows in batches))
+
+        def read_checksums(files: Sequence[FileRef]) -> Iterator[pa.RecordBatch]:
+            for table in DECIDED_TABLES:
+                yield from self._read_table(table, {None: ["checksum"]}, among=files)
+
         with translated_file_errors(self.location):
             for segment in self._open_events.rows.segments():
-                yield from segment.read(["checksum"])
-        for table in DECIDED_TABLES:
-            yield from self._read_table(table, {None: ["checksum"]})
+                yield check(segment.identity, segment.read(["checksum"]))
+        for files in self._group_decided_files():
+            yield check(identify_files(files), read_checksums(files))
+
+    def _group_decided_files(self) -> Iterator[list[FileRef]]:
+        """Yield the table files of each piece. Without a cache, one piece is faster if it has many small files."""
+        files = [file for file in self.snapshot.files if file.table in DECIDED_TABLES]
+        return group_files(files) if self.cache else filter(None, [files])
 
     def _read_stored(self, selections: Sequence[RecordSelection]) -> Iterator[tuple[pa.RecordBatch, str]]:
         """Yield batches of the open, the joined and the unjoined events, each with the name of its `dated_at`."""
         columns = sorted({name for selection in selections for name in selection.stored_columns("event_time")})
 
         # Segments come first, because workers replace them soonest. A read of missing files then fails early.
-        have_ids = "event_id" in columns
         with translated_file_errors(self.location):
             for rows in combine_batches(self._open_events.read([*columns, "is_open"])):
-                have_ids = have_ids and not rows["event_id"].null_count
                 yield rows, "event_time"
-        self.index.open_events_have_ids |= have_ids
 
         for rows in combine_batches(self._read_table("events", _columns_by_kind(selections))):
             yield rows, "window_start"
@@ -223,7 +241,7 @@ class LakeRecords(LakeSource):
             is_duplicate = _is_duplicate(rows)
             for is_wanted, are_duplicates in ((~is_duplicate, False), (is_duplicate, True)):
                 for selection, events in self._select_events(selections, filter_batch(rows, is_wanted), "event_time"):
-                    yield PieceEvents(selection, events, are_duplicates)
+                    yield PieceEvents(selection, events, are_duplicates, is_unjoined=True)
 
     def _select_events(
         self, selections: Sequence[RecordSelection], rows: pa.RecordBatch, dated_at: str

@@ -1,7 +1,7 @@
 """Reads the rows of a snapshot's segments, in the schema that queries use."""
 
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -15,6 +15,7 @@ from sinks.formats.segments import SegmentReader, open_segment
 from sinks.snapshot import LakeSnapshot, missing_error
 from sinks.storage import Storage, parallel_map
 from unit_metrics.lake.batches import combine_batches
+from unit_metrics.lake.pieces import identify_files
 
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 
@@ -67,7 +68,7 @@ class QueryableSegment:
 
     @property
     def identity(self) -> object:
-        return _identify([self.file])
+        return identify_files([self.file])
 
     @property
     def origin(self) -> tuple[int, int] | None:
@@ -132,7 +133,9 @@ class SegmentRows:
     def __init__(self, storage: Storage, snapshot: LakeSnapshot) -> None:
         self._open = partial(_open_segments, storage, snapshot.generation, _extract_flag(storage, snapshot))
         small = [(manifest, file) for manifest, file in snapshot.segments if file.size <= _MAX_SMALL_BYTES]
-        self._small = [SmallSegments(partial(self._open, small), _identify(file for _, file in small))] if small else []
+        self._small = (
+            [SmallSegments(partial(self._open, small), identify_files(file for _, file in small))] if small else []
+        )
         self._large = [(manifest, file) for manifest, file in snapshot.segments if file.size > _MAX_SMALL_BYTES]
 
     def __len__(self) -> int:
@@ -147,10 +150,6 @@ class SegmentRows:
     def segments(self) -> Iterator[QueryableSegment | SmallSegments]:
         yield from self._small
         yield from self._open(self._large)
-
-
-def _identify(segments: Iterable[SegmentRef]) -> object:
-    return [(file.name, file.size, file.crc32) for file in segments]
 
 
 def _open_segments(

@@ -58,7 +58,7 @@ class LakePart(LakeSource):
     def open(self, concurrent_tasks: int = 1) -> LakeRecords:
         """Return a new reader of the part's records. Close it after use."""
         return LakeRecords(
-            self.location, self.snapshot, self.checkpoints, self.new_metrics, self.index, concurrent_tasks
+            self.location, self.snapshot, self.checkpoints, self.new_metrics, self.index, concurrent_tasks, self.store
         )
 
     def select(self, selection: TimeSelection | None) -> Self:
