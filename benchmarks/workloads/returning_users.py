@@ -16,6 +16,7 @@ from benchmarks.workloads.open_events import START, TOPICS, Numbers, as_buffer, 
 from contracts.durations import DAY, Duration
 from contracts.flags import load_contract
 from contracts.wire.columns import EVENT
+from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.partitioners import murmur2_partition
 from operations.local_worker import LocalWorker
 from sinks.committing.lineage import newest_manifests, open_lake
@@ -50,7 +51,7 @@ def fill_with_users(lake: Path, users: int, partitions: int, active_share: float
 def add_calls(lake: Path, users: int, calls: int, duration: Duration, *, has_trouble: bool = False) -> None:
     """Add the calls of random users after the newest event, with one checkpoint and close in each partition.
 
-    With `has_trouble`, all of control's calls fail, and each partition gets a changed copy of an outcome.
+    With `has_trouble`, all of control's calls fail, and each partition gets a changed copy and a correction.
     """
     storage = open_storage(str(lake))
     manifests = newest_manifests(storage)
@@ -86,17 +87,20 @@ def _fill_partition(writer: LocalWorker, users: Numbers, active_share: float, rn
 
 
 def _with_trouble(events: pa.Table, offsets: dict[str, int]) -> pa.Table:
-    """Let control's calls fail. Give the last outcome an ID, and add a copy with the values of the outcome before."""
+    """Let control's calls fail. Give the last two outcomes IDs, and add a changed copy and a correction."""
 
     def replaced(rows: pa.Table, **columns: object) -> pa.Table:
         return pa.table({name: columns.get(name, rows[name]) for name in rows.column_names}, rows.schema)
 
     is_control = pc.equal(events["variation"].cast(pa.string()), "control")
     events = replaced(events, failed=pc.if_else(events["model_route"].is_valid(), is_control, None))
-    original = replaced(events[-1:], event_id=["copied"])
-    copy = replaced(original, offset=[offsets[TOPICS["outcome"]]], values=events["values"][-2:-1], checksum=[0])
-    offsets[TOPICS["outcome"]] += 1
-    return pa.concat_tables([events[:-1], original, copy])
+    originals = replaced(events[-2:], event_id=["copied", "corrected"])
+    other_values = dict(events["values"][-3].as_py())
+    values = [other_values, other_values | {VERSION_MARKER: 2}]
+    offset = offsets[TOPICS["outcome"]]
+    offsets[TOPICS["outcome"]] += 2
+    changed = replaced(originals, offset=[offset, offset + 1], values=values, checksum=[0, 0])
+    return pa.concat_tables([events[:-2], originals, changed])
 
 
 def _user_ids(users: Numbers) -> pa.Array:
