@@ -34,8 +34,11 @@ from unit_metrics.tasks.reader import SnapshotReader
 _STEPS: Final = ("unresolved", "entries", "copies", "in_test", "counts")
 
 _ANY_LETTER: Final = """
-    SELECT EXISTS ({refused}) OR EXISTS (FROM unjoined WHERE flag_key = $flag_key AND reason IN ('no_exposure', 'late'))
+    SELECT EXISTS ({refused}) OR EXISTS (
+        FROM unjoined WHERE flag_key = $flag_key AND (reason = 'no_exposure' OR (reason = 'late' AND kind IS NULL))
+    )
 """
+"""Whether `unresolved.sql` has any letter to begin with. Its further steps read all events."""
 
 _MAX_PUBLISHING_DELAY: Final = 7 * DAY
 """How long after a test's last metric window its events may still be published, as by a weekly job."""
