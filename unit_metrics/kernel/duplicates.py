@@ -39,7 +39,7 @@ _PARTITION_MIXER: Final = 0x9E3779B1
 _OFFSET_MIXER: Final = 0x85EBCA77  # odd, so that different offsets keep different products
 PLAIN_CHECKSUM_SQL: Final = f"""xor(
     checksum::BIGINT & {2**32 - 1},
-    ((partition + 1)::HUGEINT * {_PARTITION_MIXER} + ("offset" + 1)::HUGEINT * {_OFFSET_MIXER}) & {2**32 - 1}
+    ((partition::HUGEINT + 1) * {_PARTITION_MIXER} + ("offset"::HUGEINT + 1) * {_OFFSET_MIXER}) & {2**32 - 1}
 )"""
 """Removes `hash_positions` from a checksum, so that equal records get equal values, unless a worker has copied them."""
 
