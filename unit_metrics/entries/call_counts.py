@@ -17,6 +17,7 @@ from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,
     CallOutcomes,
     OutcomePreference,
+    UnitOutcomes,
     has_any_fault,
     outcome_preferences,
 )
@@ -156,7 +157,7 @@ def describe_calls(
     for route, window in routes:
         ran_route = calls["routes"] & (1 << route) > 0
         ran = own = _percentages(entry_windows.ranges(window), ran_route, roles)
-        if roles.drifted.any():
+        if is_drifted.any():
             own = _percentages(entry_windows.ranges(window), ran_route & ~is_drifted, roles)
         columns |= {f"ran_{route}_{window}": ran, f"kept_{route}_{window}": own}
     return columns
@@ -169,7 +170,7 @@ def as_attempts(calls: UnitEvents) -> Attempts:
 
 def as_outcomes(readings: UnitEvents) -> CallOutcomes:
     columns = {name: readings[name] for name in ("time", *OUTCOME_COLUMNS)}
-    return CallOutcomes(unit=readings.unit, variation=readings["named"].astype(np.int64), **columns)
+    return UnitOutcomes(unit=readings.unit, variation=readings["named"].astype(np.int64), **columns)
 
 
 def find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:
@@ -246,7 +247,8 @@ def _percentages(ranges: EventRanges, ran_route: Booleans, roles: CallRoles) -> 
     if not served.all():
         ran = np.where(served > 0, ran, ranges.count(ran_route))
         served = np.where(served > 0, served, ranges.sizes)
-    return np.rint(100.0 * ran / served).astype(np.uint8)
+    # The sum has a rounding error from the calls of other units, which must not decide how 12.5 is rounded.
+    return np.rint((100.0 * ran / served).round(5)).astype(np.uint8)
 
 
 def _as_bytes(counts: npt.NDArray[np.integer]) -> npt.NDArray[np.uint8]:

@@ -15,6 +15,7 @@ from sinks.formats.segments import SegmentReader, open_segment
 from sinks.snapshot import LakeSnapshot, missing_error
 from sinks.storage import Storage, parallel_map
 from unit_metrics.lake.batches import combine_batches
+from unit_metrics.lake.pieces import identify_files
 
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 
@@ -66,6 +67,10 @@ class QueryableSegment:
         return self.file.name
 
     @property
+    def identity(self) -> object:
+        return identify_files([self.file])
+
+    @property
     def origin(self) -> tuple[int, int] | None:
         """The generation and partition in which all rows were read; None if rows differ in them."""
         return None if self.file.has_carried else (self.generation, self.partition)
@@ -101,7 +106,8 @@ class SmallSegments:
     name: Final = "small segments"
     origin: Final = None
 
-    def __init__(self, open_segments: Callable[[], Iterator[QueryableSegment]]) -> None:
+    def __init__(self, open_segments: Callable[[], Iterator[QueryableSegment]], identity: object) -> None:
+        self.identity = identity
         self._open_segments = open_segments
         self._lock = threading.Lock()
         self._batches: list[pa.RecordBatch] = []
@@ -127,7 +133,9 @@ class SegmentRows:
     def __init__(self, storage: Storage, snapshot: LakeSnapshot) -> None:
         self._open = partial(_open_segments, storage, snapshot.generation, _extract_flag(storage, snapshot))
         small = [(manifest, file) for manifest, file in snapshot.segments if file.size <= _MAX_SMALL_BYTES]
-        self._small = [SmallSegments(partial(self._open, small))] if small else []
+        self._small = (
+            [SmallSegments(partial(self._open, small), identify_files(file for _, file in small))] if small else []
+        )
         self._large = [(manifest, file) for manifest, file in snapshot.segments if file.size > _MAX_SMALL_BYTES]
 
     def __len__(self) -> int:
