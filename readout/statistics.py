@@ -143,7 +143,7 @@ class ErrorBudget:
         return ConfidenceLevel(0.002 / max(metrics * self.candidates, 1))
 
     def recent(self, metrics: int) -> ConfidenceLevel:
-        """Return the level for recent traffic and later visits, which gives under 1% false alarms in 14 daily looks.
+        """Return the level for recent traffic or later visits. Each gives under 1% false alarms in 14 daily looks.
 
         That is 3.5 standard errors for one metric, and 3.9 for five metrics.
         """

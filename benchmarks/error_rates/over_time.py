@@ -65,7 +65,7 @@ class Service:
 
     def _play_one(self, rng: np.random.Generator) -> tuple[bool, bool]:
         variations = ControlAndCandidate(self._draw(rng, is_candidate=False), self._draw(rng, is_candidate=True))
-        harm_criteria = ComparisonCriteria(_BUDGET.recent(3))  # the metric twice, and the failure rate
+        harm_criteria = ComparisonCriteria(_BUDGET.recent(2))  # the metric and the failure rate
         has_changed = is_held = False
         for today in range(2, self.days + 1):
             spans = [*_spans(variations, today)]

@@ -246,10 +246,8 @@ def _later_visits_objection(assessment: CandidateAssessment, metric: Metric | Ra
 
 
 def _recent_criteria(assessment: CandidateAssessment) -> ComparisonCriteria:
-    """Return the criteria for recent traffic and later visits. All their metrics, and failures, share an error rate."""
-    with_later_visits = [stats for stats in assessment.stats.metrics.values() if later_visits(stats.over_time)]
-    comparisons = len(assessment.deciding_metrics) + len(with_later_visits) + 1
-    return ComparisonCriteria(assessment.budget.recent(comparisons))
+    """Return the criteria for recent traffic, and for later visits. The deciding metrics and failures share them."""
+    return ComparisonCriteria(assessment.budget.recent(len(assessment.deciding_metrics) + 1))
 
 
 def _is_doubtful(verdict: MetricVerdict, metric: Metric | RatioMetric, overall: MetricComparison) -> bool:
