@@ -5,6 +5,8 @@ imports only what 0.15.0 has.
 """
 
 import json
+import os
+import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -39,13 +41,15 @@ class Decision(NamedTuple):
         return self.proposal == "expand" and not any(signal.endswith("candidate") for signal in self.severe_signals)
 
 
-def decide(flag_file: str, events: Sequence[Event], days: int) -> Decision:
-    """Return the decision after so many days."""
+def decide(flag_file: str, events: Sequence[Event], days: int, *, waives_guests: bool = False) -> Decision:
+    """Return the decision after so many days. With `waives_guests`, all events without a unit are waived first."""
     contract = load_contract(flag_file, "flag.yaml")
     with tempfile.TemporaryDirectory(prefix="service-") as folder:
         worker = LocalWorker(Path(folder, "lake"))
         worker.use(contract, 0)
         worker.read(events, days)
+        if waives_guests:
+            _waive_guests(worker.lake)
         result = readout(observe(worker.lake, contract.flag_key, time_of(days)))
         return Decision(
             result.proposal,
@@ -53,6 +57,13 @@ def decide(flag_file: str, events: Sequence[Event], days: int) -> Decision:
             verdicts={row.name: row.verdict for row in result.metrics},
             severe_signals=sorted({*_find_severe_signals(worker.lake, contract, days)}),
         )
+
+
+def _waive_guests(lake: Path) -> None:
+    waive = ["dlq", "waive", "--all-flags", "--reason", "schema_violation", "--why", "guests"]
+    settings = {"EVIDENCE_LAKE": str(lake), "EVIDENCE_BOOTSTRAP_SERVERS": "127.0.0.1:1"}  # it needs no broker
+    command = [sys.executable, "-m", "evidence_pipeline", *waive]
+    subprocess.run(command, env=os.environ | settings, check=True, capture_output=True)
 
 
 def _find_severe_signals(lake: Path, contract: Contract, days: int) -> Iterator[str]:

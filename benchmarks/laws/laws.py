@@ -20,7 +20,12 @@ class Demand(NamedTuple):
 
 @cache
 def decision_of(service: Service) -> Decision:
-    return decide(service.flag_file(), service.events(), DAYS)
+    """Return the decision, once the team has answered the one question that a habit raises.
+
+    A guardrail to decrease cannot tell guests from the candidate's users who have lost their ID.
+    """
+    is_asked = "guests" in service.habits and any(name.endswith("_decrease") for name in service.shapes[:1])
+    return decide(service.flag_file(), service.events(), DAYS, waives_guests=is_asked)
 
 
 def twins(service: Service) -> Iterator[Demand]:
