@@ -121,14 +121,16 @@ def _watch(programs: Run, visits: list[Visits], minutes: float) -> Iterator[tupl
     export = child_of(programs.processes[1].pid)
     log = open_storage(programs.settings["EVIDENCE_LAKE"])
     own_before, all_before = cpu_seconds(export), cpu_with_children(export)
-    memory = age = 0
+    memory = age = results_age = 0
     end = time.time() + 60 * minutes
     while time.time() < end:
         first.go_on(_SAMPLE_S, *others)
         with suppress(FileNotFoundError, ProcessLookupError):  # a child has just ended
             memory = max(memory, sum(map(resident_bytes, [export, *children_of(export)])))
         if "://" not in programs.settings["EVIDENCE_LAKE"]:  # its requests would count as the export's
-            age = max(age, time.time_ns() // 1_000 - newest_event(read_exports(log)[0].place))
+            place = read_exports(log)[0].place
+            age = max(age, time.time_ns() // 1_000 - newest_event(place))
+            results_age = max(results_age, time.time_ns() // 1_000 - _results_complete_through(place))
 
     yield (
         "a running export",
@@ -137,12 +139,19 @@ def _watch(programs: Run, visits: list[Visits], minutes: float) -> Iterator[tupl
     yield "the same without its comparisons", f"{(cpu_seconds(export) - own_before) / 60 / minutes:.1%} of a core"
     if age:
         yield "the age of the newest event, at most", f"{age / MINUTE:.1f} minutes"
+        yield "the age of the results, at most", f"{results_age / MINUTE:.1f} minutes"
 
 
 def newest_event(place: str) -> int:
     newest_file = max(Path(place).glob("events_once/*/*.parquet"))
     with duckdb.connect() as connection:
         return connection.read_parquet(str(newest_file)).aggregate("epoch_us(max(event_time))").fetchall()[0][0]
+
+
+def _results_complete_through(place: str) -> int:
+    with duckdb.connect() as connection:
+        results = connection.read_parquet(f"{place}/results/*.parquet")
+        return results.aggregate("coalesce(epoch_us(min(complete_through)), 0)").fetchall()[0][0]
 
 
 def _count_requests(minio: Minio) -> float:
