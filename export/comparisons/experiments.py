@@ -53,8 +53,11 @@ class ExportedExperiment(msgspec.Struct, frozen=True, kw_only=True):
     complete_through: Instant | None
     is_removed: bool = False
     """Whether its rows of `results` say that the flag file was removed."""
-    has_filled_store: bool = False
-    """Whether the comparison began without stored rows, so that the next will cost far less."""
+    store_fills: int = 0
+    """How many comparisons in a row, up to this one, began without stored rows.
+
+    After one, the next should cost far less. After more, the store does not last, as when rows are deleted often.
+    """
 
 
 @dataclass(frozen=True)
@@ -125,7 +128,7 @@ class Experiment:
 
     def may_wait(self, exported: ExportedExperiment) -> bool:
         """Return whether a slow comparison is as recent as the responder keeps those of the pages."""
-        is_slow = exported.inputs.cost > MAX_QUICK_COST and not exported.has_filled_store
+        is_slow = exported.inputs.cost > MAX_QUICK_COST and exported.store_fills != 1
         if not is_slow or exported.is_removed != self.is_removed:
             return False
         pages_are_newer = self.inputs.stored is not None and self.inputs.stored.at > exported.inputs.at

@@ -106,7 +106,7 @@ class ComparisonsExport:
                 began = self._clock()
                 try:
                     with sharing_reads(reads):
-                        computed[key] = self._compute(lane, experiment, survey.state, Path(scratch))
+                        computed[key] = self._compute(lane, experiment, survey, Path(scratch))
                     lane.cpu += computed[key][1].cpu
                 except EvidenceError as error:
                     lane.cpu += max(self._clock() - began, 0)
@@ -197,12 +197,14 @@ class ComparisonsExport:
                 survey.unreadable[flag_key] = f"{flag_key} keeps its earlier rows: {error}"
 
     def _compute(
-        self, lane: ComparisonLane, experiment: Experiment, state: LakeState, scratch: Path
+        self, lane: ComparisonLane, experiment: Experiment, survey: _Survey, scratch: Path
     ) -> tuple[ExportedExperiment, ComparisonFiles]:
         began = self._clock()
         files = lane.compute(ComparisonTask(self._settings, experiment, to_datetime(began), scratch))
         duration = self._clock() - began
         cost = duration if self._settings.dask_scheduler else files.cpu
+        earlier = survey.exported.get(experiment.file_key)
+        earlier_fills = earlier.store_fills if earlier else 0
         exported = ExportedExperiment(
             flag_key=experiment.flag_key,
             experiment_key=experiment.key,
@@ -211,10 +213,10 @@ class ComparisonsExport:
             days=files.days,
             watermarks=files.watermarks,
             is_running=files.is_running,
-            erasure=state.erasure,
-            complete_through=state.complete_through,
+            erasure=survey.state.erasure,
+            complete_through=survey.state.complete_through,
             is_removed=experiment.is_removed,
-            has_filled_store=files.has_filled_store,
+            store_fills=earlier_fills + 1 if files.has_filled_store else 0,
         )
         return exported, files
 

@@ -616,8 +616,23 @@ def test_a_comparison_that_was_slow_because_it_filled_the_store_does_not_pause(e
     exported.play.traffic(exported.play.now, exported.play.now + 0.1, 300)
     exported.play.work()
     lanes = Lanes(exported, MAX_QUICK_COST + 1)
-    assert [lanes.after_a_call(), lanes.after_a_call()] == [["quick"], ["slow"]]
-    assert lanes.round() == []
+    assert [lanes.after_a_call(), lanes.after_a_call(), lanes.after_a_call()] == [["quick"], ["slow"], []]
+
+
+@pytest.mark.nightly
+def test_a_slow_comparison_pauses_if_the_store_is_empty_each_time(exported, tmp_path, monkeypatch):
+    monkeypatch.setenv(STORE_VARIABLE, str(tmp_path / "store"))
+    exported.play.traffic(exported.play.now, exported.play.now + 0.1, 300)
+    exported.play.work()
+    lanes = Lanes(exported, MAX_QUICK_COST + 1)
+
+    def without_the_store():
+        shutil.rmtree(tmp_path / "store", ignore_errors=True)
+        return lanes.after_a_call()
+
+    assert [without_the_store() for _ in range(3)] == [["quick"], ["slow"], []]
+    exported.clock.ahead += DAY
+    assert [without_the_store() for _ in range(2)] == [["slow"], []]
 
 
 @pytest.mark.nightly

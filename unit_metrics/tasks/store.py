@@ -57,6 +57,7 @@ class ReadoutStore:
         self._used: dict[str, tuple[int, int]] = {}
         """The inode and the modification time of each file that was loaded or saved."""
         self._added_row_bytes = 0
+        self._dropped_row_bytes = 0
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _no_store, ()
@@ -65,14 +66,14 @@ class ReadoutStore:
     def is_new(self) -> bool:
         """Whether this readout has added most of the rows that it uses, so that the next readout will be faster."""
         files = (file for file in list_files(self._folder) if file.has_rows and file.path.name in self._used)
-        return 2 * self._added_row_bytes > sum(file.size for file in files)
+        return 2 * self._added_row_bytes > sum(file.size for file in files) + self._dropped_row_bytes
 
     def has(self, key: str) -> bool:
         return os.path.exists(self._folder / key)  # noqa: PTH110 - it never raises
 
     def load(self, key: str) -> list[Any] | None:
         """Return the blocks of a file, whose arrays are memory-mapped; None if the file is missing or damaged."""
-        return self._load(self._folder / key)
+        return self._load(self._folder / key, _map)
 
     def save(self, key: str, blocks: Iterable[object]) -> None:
         """Add or replace a result, if possible. It may displace rows; see `StoreDirectory.trim`."""
@@ -84,8 +85,8 @@ class ReadoutStore:
     def remember[Result](self, inputs: object, compute: Callable[[], Result]) -> Result:
         """Return the stored result of equal `inputs`, or else compute it, and store it if possible."""
         key = key_of(inputs)
-        stored: list[Result] | None = self.load(key)
-        if stored and self.is_intact([key]):
+        stored: list[Result] | None = self._load(self._folder / key, _copy)
+        if stored:
             return stored[0]
         result = compute()
         self.save(key, [result])
@@ -99,12 +100,14 @@ class ReadoutStore:
             if size <= self._free_bytes:
                 self._move_in(scratch / key)
                 self._added_row_bytes += size
+            else:
+                self._dropped_row_bytes += size
         return loaded
 
     def write_rows(self, key: str, blocks: Iterable[object], scratch: Path) -> list[Any]:
         """Write blocks to a scratch directory, and return them memory-mapped. Raises StoreUnusable, or their errors."""
         _write(scratch / key, blocks)
-        if (loaded := self._load(scratch / key)) is None:
+        if (loaded := self._load(scratch / key, _map)) is None:
             raise StoreUnusable
         return loaded
 
@@ -125,11 +128,11 @@ class ReadoutStore:
                 with suppress(OSError):
                     file.path.unlink()
 
-    def _load(self, path: Path) -> list[Any] | None:
+    def _load(self, path: Path, read: Callable[[IO[bytes]], memoryview]) -> list[Any] | None:
         try:
             with path.open("rb") as file:
                 version = _version_of(os.fstat(file.fileno()))
-                content = memoryview(mmap(file.fileno(), 0, access=ACCESS_READ, trackfd=False))
+                content = read(file)
         except OSError, ValueError:  # an empty file cannot be mapped
             return None
 
@@ -235,6 +238,16 @@ def _write_block(file: IO[bytes], block: object) -> StoredBlock:
     pickled = pickle.dumps(block, protocol=5, buffer_callback=buffers.append)
     with _as_unusable():
         return StoredBlock(pickled, [append_array(file, buffer.raw()) for buffer in buffers])
+
+
+def _map(file: IO[bytes]) -> memoryview:
+    """Return a file's content without using memory. Check afterwards that the file `is_intact`."""
+    return memoryview(mmap(file.fileno(), 0, access=ACCESS_READ, trackfd=False))
+
+
+def _copy(file: IO[bytes]) -> memoryview:
+    """Return a file's content, which later damage to the file does not reach."""
+    return memoryview(file.read())
 
 
 def _no_store() -> None:
