@@ -23,11 +23,13 @@ from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from tests.support.readout.ramp import METRICS, nearly
 from tests.support.readout.releases import MINUTE, Play, at, metric
 from tests.support.readout.slicing import PicklingEngine
+from unit_metrics.cohorts.unit_sets import EntrySet
 from unit_metrics.entries.changed_units import ChangedUnits
 from unit_metrics.entries.computing import EntryComputer
+from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.packed_columns import unpack
 from unit_metrics.entries.row_reader import RowReader
-from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.limits import DiskBudget
 from unit_metrics.tasks.store import ReadoutStore, scratch_directory
 from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory, list_files, size_of
@@ -367,6 +369,63 @@ def test_an_unchanged_lake_is_not_converted_again(play, directory, monkeypatch):
     monkeypatch.setattr(RowReader, "_convert", None)
     assert repeat(play) == nearly(first)
     assert stored_files(directory) == files
+
+
+@pytest.mark.parametrize("newer", ["a", "b", "unknown"])
+def test_names_that_swap_their_ranks_change_no_unit(tmp_path, directory, computed_calls, newer):
+    """A readout lists attributes and segments by their frequency. Only a further name needs other rows."""
+    play = Play(tmp_path / "lake")
+
+    def send(count, name):
+        for day, unit, variation in play.units(play.now, play.now + 0.1, count):
+            attributes = {name: "yes", f"{name}_id": unit}
+            play.call(day, unit, variation, ran={"segments": [f"in {name}"], "attributes": attributes})
+        play.work(close=False)
+
+    send(61, "a")
+    send(60, "b")
+    repeat(play)
+    send(2, newer)
+    repeated = repeat(play)
+
+    assert (computed_calls[1] < 10) == (newer != "unknown")
+    assert repeated == nearly(to_builtins(observe(play.root, "route", at(play.now))))
+
+
+def test_names_keep_their_columns_in_any_order(tmp_path):
+    play = Play(tmp_path / "lake")
+    for unit, name in enumerate("zza"):
+        play.call(0.1, f"u{unit}", "control", ran={"segments": [name], "attributes": {name: "yes", f"{name}_id": "1"}})
+    play.work()
+
+    def count_units(reader, history):
+        names = {"attributes": ["z", "a"], "ids": ["z_id", "a_id"], "segments": ["z", "a"]}
+        entries = EntrySet.read(reader, history, EntryQuery({"all": [ALL_TIME]}, ["control", "candidate"], **names))
+        [[block]] = entries.slices
+        group = block.group("control", "all")
+        return [
+            [group.is_in(name).sum(), group.ever_has_id(f"{name}_id").sum(), group.attribute(name).where(bool).sum()]
+            for name in "za"
+        ]
+
+    assert read_experiment(play.root, "route", count_units) == [[2, 2, 2], [1, 1, 1]]
+
+
+@pytest.mark.parametrize("is_replaced", [True, False])
+def test_candidates_with_different_starts_keep_their_own_entries(tmp_path, directory, computed_calls, is_replaced):
+    shares = {"control": 0.4, "candidate": 0.3, "third": 0.3}
+    play = Play(tmp_path / "lake", allocation=shares)
+    play.traffic(0, 0.2, 60, shares)
+    if is_replaced:
+        play.edit(prompt="p2")
+    play.traffic(0.3, 0.5, 60, shares)
+    play.work()
+
+    first = repeat(play)
+    assert computed_calls == [120] * (1 + is_replaced)
+    computed_calls.clear()
+    assert repeat(play) == nearly(first)
+    assert not any(computed_calls)
 
 
 def test_a_segment_loses_the_events_that_a_close_has_decided(play, directory, computed_calls):

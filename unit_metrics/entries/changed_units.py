@@ -85,7 +85,9 @@ class ChangedUnits:
         """Yield the entries of each chunk. Raises StoreUnusable."""
         query = self.compute.query
         timeless = replace(self.compute, query=without_times(query))
-        task = key_of(self.part.identity, timeless, [*query.scopes], query.recounts)
+        first_scope, *_ = query.scopes.values()
+        start = [span.since for span in first_scope[:1]]  # comparisons with other starts need files of their own
+        task = key_of(self.part.identity, timeless, [*query.scopes], query.recounts, start)
 
         # The kernel takes 30 ms for any number of units, so the changes of several chunks are computed together.
         pending: list[_Chunk] = []

@@ -71,7 +71,7 @@ class EntryTable:
 
     def attribute_values(self, name: str) -> Sequence[str | None]:
         """Return the distinct values of an attribute in this block."""
-        number = self.layout.query.attributes.index(name)
+        number = self.layout.query.in_column_order.attributes.index(name)
         column: DictionaryColumn = unpack(self.columns[f"attribute_{number}"], slice(0, 0))
         return column.values
 
@@ -163,7 +163,7 @@ class UnitGroup:
 
     @property
     def _query(self) -> EntryQuery:
-        return self.entries.layout.query
+        return self.entries.layout.query.in_column_order
 
 
 def into_blocks(chunks: Iterable[pa.Table], layout: EntryLayout) -> Iterator[EntryTable]:

@@ -1,8 +1,8 @@
 """Describes which entries to read."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Final
+from dataclasses import dataclass, field, replace
+from typing import Final, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -60,6 +60,14 @@ class EntryQuery:
     def recounts(self) -> list[str]:
         """The names of the scopes that have the units of the first scope, counted in another way."""
         return [*ID_RECOUNTS, *BILL_RECOUNTS.values(), *self.outages] if self.with_recounts else []
+
+    @property
+    def in_column_order(self) -> Self:
+        """The same query, with its names in the order of their numbered columns and bits.
+
+        Callers list names by frequency. Stored rows must stay valid when two names swap their ranks.
+        """
+        return replace(self, attributes=sorted(self.attributes), ids=sorted(self.ids), segments=sorted(self.segments))
 
     def scopes_at(self, times: Integers) -> npt.NDArray[np.uint8]:
         """Return for each time a bit for each scope that contains it."""

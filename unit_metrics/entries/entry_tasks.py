@@ -108,6 +108,7 @@ class EntryPlan:
         control_route = (0, self.history.contract.window)  # it is counted only in the flag's overall metric window
         candidate_routes = product(range(1, len(self.query.variations)), self._windows)
         counted_routes = [control_route, *candidate_routes]
+        compute = EntryComputer(self.query.in_column_order, self._reading_converter, self._windows, counted_routes)
 
         for remainder in range(slice_count):
             yield EntryTask(
@@ -115,7 +116,7 @@ class EntryPlan:
                 units=UnitSlice(remainder, slice_count, self.query.only, chunk_count, range(chunk_count)),
                 calls=self._call_converter,
                 readings=self._reading_converter,
-                compute=EntryComputer(self.query, self._reading_converter, self._windows, counted_routes),
+                compute=compute,
                 chunk_bytes=self._estimate_bytes(call_count // slice_count // chunk_count + 1),
                 histories=self.histories,
                 store=self.store,
@@ -134,7 +135,7 @@ class EntryPlan:
         history = self.history
         return CallConverter(
             contract=history.contract,
-            query=self.query,
+            query=self.query.in_column_order,
             classifier=CallClassifier.of(history, self.query.variations, self.layout.variations),
             named_settings=history.traffic.settings,
             offline=self._offline,
