@@ -49,7 +49,7 @@ FAR_WORSE_LEVEL: Final = ConfidenceLevel(0.01)
 """The level at which a provisional value is far worse. It is lenient, since the whole interval must be far off."""
 
 SPAN_LEVEL: Final = ConfidenceLevel(0.05)
-"""The level of the effect on a single day or week. These intervals decide nothing."""
+"""The level of the effect on a single day or week. These intervals alone never hold a candidate."""
 
 ATTRITION_LEVEL: Final = ConfidenceLevel(0.1)
 """The level of the test whether one variation's units leave sooner.

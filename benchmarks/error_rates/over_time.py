@@ -15,7 +15,7 @@ import numpy as np
 from contracts.flags import Metric
 from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from readout.decide.comparison import ComparisonCriteria
-from readout.decide.over_time import find_change, in_best_case, later_visits
+from readout.decide.over_time import find_change, later_visits, loss_in_best_case
 from readout.decide.proofs.hidden_harm import find_harmed_span
 from readout.observed import MetricSample, SpanSamples
 from readout.result import SpanKind, TimeBasis
@@ -73,7 +73,7 @@ class Service:
 
             overall = _sample(variations, today, "calendar", "all", 0, today)
             best_cases = {
-                str(span.start): pair for span in later_visits(spans) if (pair := in_best_case(span, _SOLVED))
+                str(span.start): pair for span in later_visits(spans) if (pair := loss_in_best_case(span, _SOLVED))
             }
             if overall and not is_held:
                 is_held = find_harmed_span(_SOLVED, overall.pair, best_cases, harm_criteria) is not None
@@ -135,6 +135,9 @@ SERVICES: Final = {
     "steady; only the candidate's hard cases return": Service(only_failures_return=True),
     "+22, +5 and −4 points by week": Service(gain=lambda day, _age: np.array([0.22, 0.05, -0.04])[day // 7]),
     "+14 points on the first day, then +3": Service(gain=lambda _day, age: np.where(age, 0.03, 0.14)),
+    "+22 points on the first day, then +3; few return": Service(
+        return_chance=0.04, gain=lambda _day, age: np.where(age, 0.03, 0.22)
+    ),
     "+14 points on the first day, then −12": Service(gain=lambda _day, age: np.where(age, -0.12, 0.14)),
 }
 

@@ -17,7 +17,7 @@ from contracts.metrics.traits import counts_every_unit
 from contracts.text.formatting import count_of
 from contracts.times import to_datetime
 from readout.decide.assessment import CandidateAssessment
-from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare
+from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare, falls_behind
 from readout.decide.rows import effect_figures, effect_row
 from readout.format import at_point, change, day, finite_or_none, interval, plain, unit_name
 from readout.observed import SamplePair, SpanSamples
@@ -101,14 +101,20 @@ def survivor_bias(span: SpanSamples, metric: Metric | RatioMetric) -> float:
     return min(extra * farthest, sqrt(extra) * deviation)
 
 
-def in_best_case(span: SpanSamples, metric: Metric | RatioMetric) -> SamplePair | None:
-    """Return a span's samples, with the candidate improved by `survivor_bias`; None if that has no limit."""
+def loss_in_best_case(span: SpanSamples, metric: Metric | RatioMetric) -> SamplePair | None:
+    """Return a span's samples, with the candidate improved by `survivor_bias`; None unless they still show a loss.
+
+    Their whole 95% interval must be worse than 0. To fall behind the overall effect is no sign of harm here, since
+    every gain that fades does so.
+    """
     bias = survivor_bias(span, metric)
     control, candidate = span.pair
     if candidate.summary is None or not isfinite(bias):
         return None
     value = candidate.summary.value + (bias if metric.goal == "increase" else -bias)
-    return ControlAndCandidate(control, replace(candidate, summary=replace(candidate.summary, value=value)))
+    best_case = ControlAndCandidate(control, replace(candidate, summary=replace(candidate.summary, value=value)))
+    comparison = compare(best_case, metric, ComparisonCriteria(SPAN_LEVEL))
+    return best_case if falls_behind(comparison, metric, overall=None) else None
 
 
 def _compared_spans(spans: Sequence[SpanSamples], metric: Metric | RatioMetric) -> Iterator[SpanPair]:

@@ -84,6 +84,14 @@ def test_harm_in_later_visits_blocks_a_win_unless_survivors_explain_it(later, mo
     assert [harm.kind for harm in result.harms] == ["later_visits"] * (step == "pause")
 
 
+@pytest.mark.parametrize(("later", "step"), [(0.53, "expand"), (0.45, "continue")])
+def test_later_visits_hold_a_large_gain_only_if_their_interval_is_below_zero(later, step):
+    observed = observation({"candidate": {"solved": 0.82}}, units=100_000)
+    result = readout(with_metric(observed, "solved", over_time=visits(later, units=150)))
+    assert (points(result, "since_entry", "latest")[0].high < 0) == (step == "continue")
+    assert result.next_step == step
+
+
 @pytest.mark.parametrize("answer", [{"margins": {"solved": "30%"}}, {"more": "  fewerVisits: intended\n"}])
 def test_a_hold_for_later_visits_has_a_way_out(answer):
     assert "wider margin" in said(winner_with(*visits(0.48)))

@@ -9,7 +9,7 @@ from contracts.flags import Metric, RatioMetric
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare, falls_behind, looks_worse
 from readout.decide.objections import Cause, ReleaseObjection
-from readout.decide.over_time import in_best_case, later_visits, name_later_visits, usable_spans
+from readout.decide.over_time import later_visits, loss_in_best_case, name_later_visits, usable_spans
 from readout.decide.proofs.answers import unusable_metric
 from readout.decide.proofs.model_calls import UNANSWERED
 from readout.decide.rows import effect_row
@@ -233,7 +233,7 @@ def _later_visits_objection(assessment: CandidateAssessment, metric: Metric | Ra
 
     unit = metric.unit or assessment.contract.assignment_unit
     spans = {name_later_visits(span, unit): span for span in later_visits(usable_spans(assessment, metric))}
-    best_cases = {name: pair for name, span in spans.items() if (pair := in_best_case(span, metric))}
+    best_cases = {name: pair for name, span in spans.items() if (pair := loss_in_best_case(span, metric))}
     criteria = _recent_criteria(assessment)
     harmed = find_harmed_span(metric, assessment.stats.metrics[metric.name].overall, best_cases, criteria)
     if harmed is None:
