@@ -143,7 +143,10 @@ class SpanSamples:
     """The first day, and the day after the last. They are counted from 1970, or from each unit's entry."""
     pair: SamplePair
     presence: ControlAndCandidate[float]
-    """The share of the units that have a value. If calls or denominators weigh, it is their number per unit."""
+    """The share of the units that have a value. If calls or denominators weigh, it is their number per unit.
+
+    For a metric that `grows_with_visits`, it is the number of events per unit, if the variations differ more in that.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,6 +54,11 @@ def describes_visits(metric: Metric | RatioMetric) -> bool:
     return metric.missing is None and metric.aggregate not in {"sum", "count", "happened"}
 
 
+def grows_with_visits(metric: Metric | RatioMetric) -> bool:
+    """Return whether a metric describes a visit, but further visits move it one way, like "failed at least once"."""
+    return isinstance(metric, Metric) and describes_visits(metric) and aggregate_traits(metric.aggregate).grows
+
+
 def counts_every_unit(metric: Metric | RatioMetric) -> bool:
     """Return whether a metric is an average over all units, in which those without events count as 0."""
     return isinstance(metric, Metric) and metric.missing == 0

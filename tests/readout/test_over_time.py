@@ -371,6 +371,24 @@ def test_new_users_do_not_hide_worse_later_visits(tmp_path, later, kept, step):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("returns", "risk", "step"), [(4, 0.3, "expand"), (1, 0.7, "pause")], ids=["loyal", "worse"])
+def test_more_visits_are_no_harm_although_more_users_complain_at_least_once(tmp_path, returns, risk, step):
+    complained = metric("complained", "proportion", "any", "decrease", margin="40%")
+    play = Play(tmp_path, metrics={"solved": SOLVED, "complained": complained}, guardrailMetrics=["complained"])
+    calls = []
+    for entry, unit, variation in play.units(0, 8, 1_600):
+        calls.append((entry, unit, variation, 0.3))
+        count, later_risk = (returns, risk) if variation == "candidate" else (1, 0.3)
+        if entry < 3:
+            calls += [(entry + 1.01 + visit / 4, unit, variation, later_risk) for visit in range(count)]
+    for day, unit, variation, chance in sorted(calls):
+        play.call(day, unit, variation, 0.8 if variation == "candidate" else 0.6, complained=play.rng.random() < chance)
+    result = play.read(close=False)
+    assert points(result, "since_entry", "latest", "complained")[0].low > 0.3
+    assert (result.next_step, "after each user's first day" in said(result)) == (step, step == "pause")
+
+
+@pytest.mark.slow
 @pytest.mark.nightly
 def test_a_candidate_whose_users_buy_sooner_and_more_wins_without_a_remark(tmp_path):
     play = Play(

@@ -15,7 +15,7 @@ from contracts.durations import DAY
 from contracts.flag_files.fields import MAX_WINDOW
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
-from contracts.metrics.traits import describes_visits
+from contracts.metrics.traits import describes_visits, grows_with_visits
 from readout.observe.metrics.counted_days import CountedDays
 from readout.observe.metrics.samples import sample_from
 from readout.observe.metrics.span_sums import DaySpan, SpanSums, sum_spans
@@ -84,8 +84,12 @@ class TimeSampler:
         ]
 
     def _finish(self, *sums: SpanSums) -> tuple[SamplePair, ControlAndCandidate[float]]:
+        """Return the samples, and `SpanSamples.presence`."""
         samples = ControlAndCandidate(*(sample_from(side.sums, self.metric.quantile) for side in sums))
-        return samples, ControlAndCandidate(*(side.presence for side in sums))
+        presences = [ControlAndCandidate(*(side.presence for side in sums))]
+        if grows_with_visits(self.metric):
+            presences.append(ControlAndCandidate(*(side.events_per_unit for side in sums)))
+        return samples, max(presences, key=_imbalance)
 
     def _unknown_entries(self) -> list[TimeSpan]:
         """Return the entry times of the units whose events the lake lacks. Facts do not say when events happened."""
@@ -108,6 +112,10 @@ def _has_daily_values(metric: Metric | RatioMetric) -> bool:
     """Return whether a day's value means anything. A `missing` of an hour, or a median of mostly zeros, does not."""
     allowed = {None} if metric.quantile else {None, 0}
     return all(part.missing in allowed for part in metric.parts)
+
+
+def _imbalance(presence: ControlAndCandidate[float]) -> float:
+    return max(presence) / min(presence) if min(presence) > 0 else math.inf
 
 
 def _divide(basis: TimeBasis, kind: SpanKind, limits: Sequence[int]) -> list[DaySpan]:

@@ -36,12 +36,18 @@ class SpanSums(NamedTuple):
     sums: SampleSums
     mass: float
     """The weight of the values: of the units that have one, of their calls, or of their denominators."""
+    event_weight: float
+    """The weight of the events of the metric's first part."""
     eligible_weight: float
     """The weight of all units whose events would count in the span."""
 
     @property
     def presence(self) -> float:
         return self.mass / self.eligible_weight if self.eligible_weight else 0.0
+
+    @property
+    def events_per_unit(self) -> float:
+        return self.event_weight / self.eligible_weight if self.eligible_weight else 0.0
 
 
 class _CellsByDay(NamedTuple):
@@ -145,7 +151,12 @@ class _SpanSummer:
             sums = self._sum_values(self.weights[rows], *values)
 
         sums = sums._replace(units_with_rows=min(int(np.count_nonzero(has_rows)), sums.units))
-        return SpanSums(sums, sums.values.size if sums.values else 0.0, float(eligible_weights.sum()))
+        return SpanSums(
+            sums,
+            mass=sums.values.size if sums.values else 0.0,
+            event_weight=float((self.weights * counts[0]).sum()),
+            eligible_weight=float(eligible_weights.sum()),
+        )
 
     @staticmethod
     def _values(part: Metric, cap: float | None, cells: _CellsByDay, counts: Floats) -> Floats:
