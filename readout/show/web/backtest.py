@@ -45,6 +45,6 @@ def _y_position(rule: RuleBacktest, value: float) -> float:
     """Return how far down a value is in the chart of its rule."""
     points = [point for curve in rule["curves"] for point in curve["points"]]
     values = [point["value"] or 0 for point in points]
-    highest = float(max([*values, 1.25 * rule["limit"]]))  # leaves space above the threshold
+    highest = float(max([0, *values, 1.25 * rule["limit"]]))  # leaves space above the threshold
     lowest = float(min([0, *values, rule["limit"]]))
     return round(_HEIGHT * (highest - value) / (highest - lowest), 1) if highest > lowest else _HEIGHT

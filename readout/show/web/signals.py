@@ -136,11 +136,11 @@ def _chart(
     points = [point for curve in rule["curves"] for point in curve["points"]]
     times = [signal.time, *(parse_time(point["at"]) for point in points)]
     values = [point["value"] or 0 for point in points]
-    highest = max([1.5 * rule["limit"], *values])  # space above the threshold
+    highest = max([0, 1.5 * rule["limit"], *values])  # space above the threshold
     lowest = min([0, rule["limit"], *values])
     interval = (rule["interval_minutes"] or 0) * MINUTE
     until = max([*times, *(to_microseconds(event.at) for event in events)])
-    chart = _Chart(min(times) - interval, until, highest if highest > 0 else 1, interval, bottom=lowest)
+    chart = _Chart(min(times) - interval, until, highest if highest > lowest else 1, interval, bottom=lowest)
     if complete_through is None or to_microseconds(complete_through) >= until:
         return chart
     return replace(chart, incomplete_from=max(to_microseconds(complete_through), chart.since))
