@@ -117,6 +117,17 @@ def test_a_faded_effect_is_named_with_its_latest_figure_and_still_wins():
     assert "has changed" not in said(winner_with(*weeks(0.69, 0.65, 0.67)))
 
 
+@pytest.mark.parametrize("latest", [0.65, 0.82], ids=["faded", "steady"])
+def test_another_candidates_change_does_not_hide_that_of_the_winner(latest):
+    observed = observation({"candidate": {"solved": 0.5}, "third": {"solved": 0.7}}, units=100_000)
+    for name, spans in ("candidate", weeks(0.6, 0.4)), ("third", weeks(0.82, latest)):
+        metrics = observed.candidates[name].metrics
+        metrics["solved"] = replace(metrics["solved"], over_time=spans)
+    text = said(readout(observed))
+    assert "The effect of candidate on solved has changed" in text
+    assert ("The effect of third on solved has changed" in text) == (latest == 0.65)
+
+
 @pytest.mark.parametrize("latest", [0.4, 0.5], ids=["in percent", "in points"])
 def test_an_effect_is_steady_if_only_its_base_has_changed(latest):
     first = span("calendar", "first", 20_000, 20_007, 0.8, units=10**6)
@@ -137,6 +148,7 @@ def test_a_chart_draws_each_value_where_its_axis_says():
     assert [read(bar.low) for bar in chart.bars] == pytest.approx([100 * p.low for p in result.over_time[0].points[:3]])
     assert all(0 <= bar.high < bar.low <= 100 for bar in chart.bars)
     assert [bar.label for bar in chart.bars] == ["+22.0", "+5.0", "−4.0"]
+    assert "82.0% against 60.0%" in chart.bars[0].title
     assert "By calendar week" in page(result)
 
 

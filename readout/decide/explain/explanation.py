@@ -148,9 +148,18 @@ def brief(readout: BaseReadout) -> str:
 
 def closing_remarks(readout: FullReadout) -> list[str]:
     """Return the sentences that follow the reasons: a changed effect, a winner's price, the date, a single look."""
-    changes = [effect.change.text for effect in readout.over_time if effect.change]
+    changes = _describe_changed_effects(readout)
     prices = describe_accepted_prices(readout)
-    return [*changes[:1], *prices, *_warn_of_decision_date(readout), *_offer_single_look(readout)]
+    return [*changes, *prices, *_warn_of_decision_date(readout), *_offer_single_look(readout)]
+
+
+def _describe_changed_effects(readout: FullReadout) -> list[str]:
+    """Return one sentence for each candidate whose effect has changed, about the first metric that shows it."""
+    sentences: dict[str, str] = {}
+    for effect in readout.over_time:
+        if effect.change:
+            sentences.setdefault(effect.variation, effect.change.text)
+    return [*sentences.values()]
 
 
 def unapproved_traffic(readout: BaseReadout) -> ReleaseProblem | None:

@@ -9,7 +9,17 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from contracts.text.formatting import digits
-from readout.format import at_point, change, count_units, day, interval, is_percentage, metric_label, with_unit
+from readout.format import (
+    at_point,
+    change,
+    count_units,
+    day,
+    format_value,
+    interval,
+    is_percentage,
+    metric_label,
+    with_unit,
+)
 from readout.result import EffectOverTime, EffectRow, FullReadout, MetricRow, TimeBasis, TimePoint
 from readout.show.web.axes import AxisTick, ValueAxis
 
@@ -134,7 +144,8 @@ def _chart(points: Sequence[TimePoint], scale: _Scale, axis: ValueAxis, unit: st
         low, estimate, high = map(axis.place, scale.limits(point))
         label = change(row).removesuffix(" points") if slots[-1] < _MAX_LABELLED_BARS else ""
         units = count_units(point.control_units + point.units, unit)
-        title = f"{_name_span(point)}: {change(row)} ({interval(row)}), {units}"
+        values = " against ".join(format_value(value, scale.row) for value in (point.value, point.control_value))
+        title = f"{_name_span(point)}: {change(row)} ({interval(row)}); {values}, {units}"
         bars.append(IntervalBar(slot * width, width, high, estimate, low, label, title))
 
     stride = math.ceil((slots[-1] + 1) / _MAX_TICKS)
