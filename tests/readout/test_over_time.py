@@ -350,6 +350,18 @@ def test_users_whom_a_ramp_moves_do_not_look_like_a_fading_effect(tmp_path, is_d
 
 @pytest.mark.slow
 @pytest.mark.nightly
+@pytest.mark.parametrize("later", [0.55, 0.9], ids=["faded", "steady"])
+def test_a_ramp_that_moves_users_does_not_hide_an_earlier_change(tmp_path, later):
+    def serve(_play, day, bucket):
+        return "candidate" if bucket < (0.8 if day > 4.5 else 0.3) else "control"
+
+    result = play_returning(tmp_path, serve, lambda day: 0.9 if day < 2 else later, allocation=split(0.3))
+    assert [point.until_time for point in points(result, "calendar", "latest")] == [at(4)]
+    assert (effect(result).change is None) == (later == 0.9)
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("states", [[("ab", 0)], [("ab", 0), ("offline", 3.5), ("ab", 4.5)]], ids=["stop", "pause"])
 def test_the_time_of_a_rollback_does_not_look_like_a_smaller_effect(tmp_path, states):
     def serve(play, day, bucket):

@@ -14,7 +14,7 @@ from typing import Final
 from contracts.durations import DAY
 from contracts.flag_files.fields import MAX_WINDOW
 from contracts.flags import Metric, RatioMetric
-from contracts.metrics.intervals import ControlAndCandidate
+from contracts.metrics.intervals import ControlAndCandidate, units_needed
 from contracts.metrics.traits import describes_visits, grows_with_visits
 from readout.observe.metrics.counted_days import CountedDays
 from readout.observe.metrics.samples import sample_from
@@ -54,26 +54,41 @@ class TimeSampler:
 
         counted = replace(CountedDays.find(self.cohort, complete_days), left_out=self._unknown_entries())
         daily = [*_divide("calendar", "day", [*days, days.stop]), *_divide("since_entry", "day", [*ages, ages.stop])]
-        samples = self._sample(counted, [*daily, *self._first_and_latest(days, ages)])
+        samples = self._sample(counted, [*daily, *self._first_and_latest(days), *self._later_visits(ages)])
+        if end := self._earlier_end(samples):
+            samples = [span for span in samples if span.basis != "calendar" or span.kind == "day"]
+            samples += self._sample(counted, [*self._first_and_latest(range(days.start, end))])
 
         weekly = []
         if _are_days_noisy(samples, "calendar"):
             weekly += _divide("calendar", "week", [*days[::_WEEK], days.stop])
         if _are_days_noisy(samples, "since_entry"):  # the first day stays apart, since it often differs
             weekly += _divide("since_entry", "week", [0, 1, *ages[_WEEK::_WEEK], ages.stop])
-        return samples + self._sample(counted, weekly) if weekly else samples
+        return samples + self._sample(counted, weekly)
 
-    def _first_and_latest(self, days: range, ages: range) -> Iterator[DaySpan]:
-        """Yield the spans that show whether the effect has changed, or later visits are harmed."""
+    def _first_and_latest(self, days: range) -> Iterator[DaySpan]:
+        """Yield the calendar spans that show whether the effect has changed."""
         if is_slow_conversion(self.metric):  # a variation whose successes come sooner would seem to fade
             return
         if length := min(len(days) // 2, _WEEK):
             yield DaySpan("calendar", "first", days.start, days.start + length)
             yield DaySpan("calendar", "latest", days.stop - length, days.stop)
-        if describes_visits(self.metric):
+
+    def _later_visits(self, ages: range) -> Iterator[DaySpan]:
+        if describes_visits(self.metric) and not is_slow_conversion(self.metric):
             yield from (DaySpan("since_entry", "latest", age, ages.stop) for age in LATER_VISIT_DAYS if age in ages)
 
+    def _earlier_end(self, samples: Sequence[SpanSamples]) -> int | None:
+        """Return the end of the last day with enough units, if the latest span has too few, as after a ramp."""
+        needed = units_needed(self.metric.kind)
+        spans = [span for span in samples if span.basis == "calendar" and _fewest_units(span) >= needed]
+        if is_slow_conversion(self.metric) or any(span.kind == "latest" for span in spans):
+            return None
+        return max((span.end for span in spans if span.kind == "day"), default=None)
+
     def _sample(self, counted: CountedDays, spans: Sequence[DaySpan]) -> list[SpanSamples]:
+        if not spans:
+            return []
         caps = [measured.cap for measured in self.measurements]
         sums = self.cohort.summarise(sum_spans, self.metric, caps, counted, spans)
         return [
@@ -112,6 +127,10 @@ def _has_daily_values(metric: Metric | RatioMetric) -> bool:
     """Return whether a day's value means anything. A `missing` of an hour, or a median of mostly zeros, does not."""
     allowed = {None} if metric.quantile else {None, 0}
     return all(part.missing in allowed for part in metric.parts)
+
+
+def _fewest_units(span: SpanSamples) -> int:
+    return min(sample.units for sample in span.pair)
 
 
 def _imbalance(presence: ControlAndCandidate[float]) -> float:
