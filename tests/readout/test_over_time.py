@@ -84,6 +84,14 @@ def test_harm_in_later_visits_blocks_a_win_unless_survivors_explain_it(later, mo
     assert [harm.kind for harm in result.harms] == ["later_visits"] * (step == "pause")
 
 
+@pytest.mark.parametrize(("later", "step"), [(0.53, "expand"), (0.45, "continue")])
+def test_later_visits_hold_a_large_gain_only_if_their_interval_is_below_zero(later, step):
+    observed = observation({"candidate": {"solved": 0.82}}, units=100_000)
+    result = readout(with_metric(observed, "solved", over_time=visits(later, units=150)))
+    assert (points(result, "since_entry", "latest")[0].high < 0) == (step == "continue")
+    assert result.next_step == step
+
+
 @pytest.mark.parametrize("answer", [{"margins": {"solved": "30%"}}, {"more": "  fewerVisits: intended\n"}])
 def test_a_hold_for_later_visits_has_a_way_out(answer):
     assert "wider margin" in said(winner_with(*visits(0.48)))
@@ -109,6 +117,17 @@ def test_a_faded_effect_is_named_with_its_latest_figure_and_still_wins():
     assert "has changed" not in said(winner_with(*weeks(0.69, 0.65, 0.67)))
 
 
+@pytest.mark.parametrize("latest", [0.65, 0.82], ids=["faded", "steady"])
+def test_another_candidates_change_does_not_hide_that_of_the_winner(latest):
+    observed = observation({"candidate": {"solved": 0.5}, "third": {"solved": 0.7}}, units=100_000)
+    for name, spans in ("candidate", weeks(0.6, 0.4)), ("third", weeks(0.82, latest)):
+        metrics = observed.candidates[name].metrics
+        metrics["solved"] = replace(metrics["solved"], over_time=spans)
+    text = said(readout(observed))
+    assert "The effect of candidate on solved has changed" in text
+    assert ("The effect of third on solved has changed" in text) == (latest == 0.65)
+
+
 @pytest.mark.parametrize("latest", [0.4, 0.5], ids=["in percent", "in points"])
 def test_an_effect_is_steady_if_only_its_base_has_changed(latest):
     first = span("calendar", "first", 20_000, 20_007, 0.8, units=10**6)
@@ -129,6 +148,7 @@ def test_a_chart_draws_each_value_where_its_axis_says():
     assert [read(bar.low) for bar in chart.bars] == pytest.approx([100 * p.low for p in result.over_time[0].points[:3]])
     assert all(0 <= bar.high < bar.low <= 100 for bar in chart.bars)
     assert [bar.label for bar in chart.bars] == ["+22.0", "+5.0", "−4.0"]
+    assert "82.0% against 60.0%" in chart.bars[0].title
     assert "By calendar week" in page(result)
 
 
@@ -330,6 +350,18 @@ def test_users_whom_a_ramp_moves_do_not_look_like_a_fading_effect(tmp_path, is_d
 
 @pytest.mark.slow
 @pytest.mark.nightly
+@pytest.mark.parametrize("later", [0.55, 0.9], ids=["faded", "steady"])
+def test_a_ramp_that_moves_users_does_not_hide_an_earlier_change(tmp_path, later):
+    def serve(_play, day, bucket):
+        return "candidate" if bucket < (0.8 if day > 4.5 else 0.3) else "control"
+
+    result = play_returning(tmp_path, serve, lambda day: 0.9 if day < 2 else later, allocation=split(0.3))
+    assert [point.until_time for point in points(result, "calendar", "latest")] == [at(4)]
+    assert (effect(result).change is None) == (later == 0.9)
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("states", [[("ab", 0)], [("ab", 0), ("offline", 3.5), ("ab", 4.5)]], ids=["stop", "pause"])
 def test_the_time_of_a_rollback_does_not_look_like_a_smaller_effect(tmp_path, states):
     def serve(play, day, bucket):
@@ -360,6 +392,24 @@ def test_new_users_do_not_hide_worse_later_visits(tmp_path, later, kept, step):
     assert result.next_step == step, said(result)
     assert ("Worse on solved after each user's first day" in said(result)) == (step == "pause")
     assert (points(result, "since_entry", "latest")[0].high < 0) == (later <= 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("returns", "risk", "step"), [(4, 0.3, "expand"), (1, 0.7, "pause")], ids=["loyal", "worse"])
+def test_more_visits_are_no_harm_although_more_users_complain_at_least_once(tmp_path, returns, risk, step):
+    complained = metric("complained", "proportion", "any", "decrease", margin="40%")
+    play = Play(tmp_path, metrics={"solved": SOLVED, "complained": complained}, guardrailMetrics=["complained"])
+    calls = []
+    for entry, unit, variation in play.units(0, 8, 1_600):
+        calls.append((entry, unit, variation, 0.3))
+        count, later_risk = (returns, risk) if variation == "candidate" else (1, 0.3)
+        if entry < 3:
+            calls += [(entry + 1.01 + visit / 4, unit, variation, later_risk) for visit in range(count)]
+    for day, unit, variation, chance in sorted(calls):
+        play.call(day, unit, variation, 0.8 if variation == "candidate" else 0.6, complained=play.rng.random() < chance)
+    result = play.read(close=False)
+    assert points(result, "since_entry", "latest", "complained")[0].low > 0.3
+    assert (result.next_step, "after each user's first day" in said(result)) == (step, step == "pause")
 
 
 @pytest.mark.slow
