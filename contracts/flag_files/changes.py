@@ -86,7 +86,7 @@ def changes(
     for before in old:
         if (after := new.flags.get(before.flag_key)) is not None:
             differences = [*_compare_fields(before, after, now_us)]
-            retires_loser = not before.allocation.keys().isdisjoint(after.flag.retired)
+            retires_loser = _retires_loser(before, after)
             has_ended = have_ended.get(before.flag_key, retires_loser)
             if not before.plan:
                 has_ended = retires_loser or not _is_live(before, now_us)
@@ -157,6 +157,13 @@ def _group_by_flag_and_epoch(contracts: Iterable[Contract]) -> dict[str, dict[st
     for contract in contracts:
         flags.setdefault(contract.flag_key, {}).setdefault(epoch_key(contract), []).append(contract)
     return flags
+
+
+def _retires_loser(before: Contract, after: Contract) -> bool:
+    """Return whether an edit retires a variation, and so leaves no two of the old test to compare."""
+    compared = {*before.allocation} or {before.control, *before.candidates}
+    retired = {*after.flag.retired}
+    return bool(retired - {*before.flag.retired}) and len(compared - retired) <= 1
 
 
 def _after_release(change: ContractChange) -> ContractChange:

@@ -7,6 +7,7 @@ flag already serves `v2` to everyone, so the file, the flag service and the code
 import math
 import re
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -91,7 +92,7 @@ def next_test_file(
 def _with_next_roles(file: Contract, winner: str, request: NextRelease, steps: Sequence[Step]) -> EditableYaml:
     """Return the file with a new key and a new candidate, the winner as control, and the loser retired."""
     control = file.control
-    candidates = [name for name in file.allocation or file.candidates if name != control]
+    candidates = [name for name in file.allocation if name != control] or file.candidates
     if control is None or len(candidates) != 1:
         raise SettingsError(f"{file.file} must compare one candidate with control; edit it by hand")
     [candidate] = candidates
@@ -119,6 +120,10 @@ def _with_next_roles(file: Contract, winner: str, request: NextRelease, steps: S
     elif winner != "control":
         experiment.insert(0, "control", winner)
     if allocation:
+        # A file with states has the split of its last state, in which the winner may have had all users.
+        is_split_of_test = file.plan or 0 < allocation.get(candidate, 0) <= allocation.get(control, 0)
+        if not is_split_of_test:
+            _change_fields(allocation, {control: 0.5, candidate: 0.5})
         _rename(allocation, candidate, name)
         _rename(allocation, control, winner)
     return yaml
@@ -154,10 +159,10 @@ def _last_length(file: Contract) -> timedelta | None:
 
 
 def _days_of(length: str) -> timedelta:
-    try:
-        return timedelta(days=math.ceil(parse_duration(length) / DAY))
-    except ValueError:
-        raise SettingsError(f"--test {length} is no duration; write one such as 14d") from None
+    with suppress(ValueError):
+        if days := math.ceil(parse_duration(length) / DAY):
+            return timedelta(days=days)
+    raise SettingsError(f"--test {length} is no duration of a test; write one such as 14d")
 
 
 def _plan_changes(flag: PlannedFlag, wanted: Mapping[str, str]) -> dict[str, str]:

@@ -190,6 +190,39 @@ def test_a_starter_without_a_plan_gets_its_next_tests(tmp_path, winner, loser):
     assert (third.experiment.decision_date, str(third.metric("solved").margin)) == (later.date() + timedelta(7), "0.03")
 
 
+def restarts(before, after):
+    differences = changes(ContractBook([before]), ContractBook([after]), to_microseconds(NOW + timedelta(days=1)))
+    return any(change.restarts for change in differences)
+
+
+@pytest.mark.parametrize(
+    ("allocation", "winner", "expected"),
+    [
+        ("allocation: {control: 0.9, candidate: 0.1}", "candidate", {"candidate": 0.9, "v3": 0.1}),
+        ("allocation: {control: 0.05, candidate: 0.95}", "candidate", {"candidate": 0.5, "v3": 0.5}),
+        ("allocation: {control: 0, candidate: 1}", "candidate", {"candidate": 0.5, "v3": 0.5}),
+        ("allocation: {candidate: 1}", "candidate", {"candidate": 0.5, "v3": 0.5}),
+        ("allocation: {control: 1}", "control", {"control": 0.5, "v3": 0.5}),
+        ("", "candidate", {}),
+    ],
+)
+def test_an_untested_candidate_does_not_inherit_the_winners_users(tmp_path, allocation, winner, expected):
+    first = load_contract(re.sub("allocation:.*", allocation, starter(tmp_path).text), "answer.yaml")
+    second = next_test_file(first, winner, MODEL, NOW + timedelta(hours=1), ())
+    assert (second.allocation, restarts(first, second)) == (expected, False)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_restart"), [("", "third", True), ("third", "third", True), ("", "candidate, third", False)]
+)
+def test_a_new_key_is_a_restart_while_two_variations_are_left_to_compare(tmp_path, old, new, is_restart):
+    text = starter(tmp_path).text.replace("gpt-4.1}", "gpt-4.1, third: gpt-5}\n  retired: [RETIRED]")
+    text = text.replace("candidate: 0.5", "candidate: 0.25, third: 0.25")
+    before = load_contract(text.replace("RETIRED", old), "answer.yaml")
+    after = load_contract(text.replace("RETIRED", new).replace("answer_test", "answer_trial"), "answer.yaml")
+    assert restarts(before, after) == is_restart
+
+
 def test_the_states_of_the_last_test_are_replaced():
     states = (
         "states:\n    - {state: ab, from: 2026-05-01T00:00:00Z}\n    - {state: decision, from: 2026-06-01T00:00:00Z}"
@@ -209,6 +242,7 @@ def test_the_starter_with_a_plan_gets_its_next_release(tmp_path):
         ("v9", {}, "not in the test"),
         ("control", {"test": "none"}, "need a release plan"),
         ("control", {"test": "x"}, "no duration"),
+        ("control", {"test": "0d"}, "no duration"),
     ],
 )
 def test_a_wrong_request_without_a_plan_is_refused(tmp_path, winner, plan, problem):
