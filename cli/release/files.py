@@ -29,7 +29,7 @@ from responder.release.approvals import (
 )
 from responder.release.next_file import NextRelease, next_flag_file, next_test_file
 from runtime.settings import load
-from sinks.committing.contract_store import ContractStore
+from sinks.committing.contract_store import ContractStore, releases_of
 
 PrintOption = Annotated[bool, typer.Option("--print", help="Print the new flag file, and write nothing.")]
 
@@ -85,9 +85,7 @@ def _next_with_plan(local: Contract, request: NextRelease) -> tuple[Contract, li
     """Return the flag file of the next release, and the lines that say what to do with it."""
     desk = open_desk(local.flag_key)
     planned = desk.read()
-    if local.experiment_key != planned.file.experiment_key:
-        problem = f"{local.file} has the release {local.experiment_key}, but workers use {planned.file.experiment_key}"
-        raise StepNotPossible(f"{problem}; deploy that file, or restore it")
+    _check_is_deployed(local, planned.file)
 
     before = PlannedFlag(local, planned.records)
     after = PlannedFlag(next_flag_file(before, request))
@@ -98,7 +96,12 @@ def _next_with_plan(local: Contract, request: NextRelease) -> tuple[Contract, li
 
 def _next_without_plan(local: Contract, request: NextRelease, winner: str | None) -> tuple[Contract, list[str]]:
     """Like `_next_with_plan`, for a flag file with states."""
-    steps = ContractStore(open_desk(local.flag_key).storage).steps.read(local.flag_key)
+    storage = open_desk(local.flag_key).storage
+    store = ContractStore(storage)
+    if releases := releases_of(storage, local.flag_key):
+        _check_is_deployed(local, store.load(releases[-1].version))
+
+    steps = store.steps.read(local.flag_key)
     file = next_test_file(local, winner or _winner_of_readout(local), request, session.now(), steps)
     candidate = PlannedFlag(file).candidate
     date = file.experiment.decision_date if file.experiment else None
@@ -111,14 +114,18 @@ def _next_without_plan(local: Contract, request: NextRelease, winner: str | None
     ]
 
 
+def _check_is_deployed(local: Contract, deployed: Contract) -> None:
+    """Raise StepNotPossible if workers use another release, as when the command is run twice."""
+    if local.experiment_key != deployed.experiment_key:
+        problem = f"{local.file} has the release {local.experiment_key}, but workers use {deployed.experiment_key}"
+        raise StepNotPossible(f"{problem}; deploy that file, or restore it")
+
+
 def _winner_of_readout(file: Contract) -> str:
     """Return the variation that the readout has chosen. Raises StepNotPossible if it has not decided."""
     settings = load()
     with delayed_progress() as progress:
         readout = recent_readout(settings, file.flag_key, session.now(), progress=progress)
-    if readout.experiment_key != file.experiment_key:
-        problem = f"{file.file} has the test {file.experiment_key}, but workers use {readout.experiment_key}"
-        raise StepNotPossible(f"{problem}; deploy that file, or restore it")
 
     if readout.next_step in {"expand", "make_default"}:
         return next(name for name, step in readout.next_steps.items() if step == readout.next_step)

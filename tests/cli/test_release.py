@@ -218,4 +218,4 @@ def test_without_a_plan_the_readout_or_a_person_names_the_winner(tmp_path, monke
     if options:  # an imported test without a winner keeps control, unless a person knows better
         assert "retired: [candidate]" in run(release, "next", "--candidate", "newer", "--print")
     assert "tests v3 (newer) against the control candidate" in run(release, "next", "--candidate", "newer", *options)
-    assert "deploy that file" in run(release, "next", "--candidate", "newest")
+    assert "deploy that file" in run(release, "next", "--candidate", "newest", *options)
