@@ -53,14 +53,15 @@ class RecentTraffic:
             self._sampled.pop()
 
     def exposures(self, variations: Collection[str], since: Instant) -> LateRequests:
-        """Count the sample's exposures of some variations from an event time on."""
+        """Estimate the exposures of some variations from an event time on, in all partitions."""
         times: list[Integers] = [np.empty(0, np.int64)]
         for events in self._read(["kind", "variation"], max(since, self._since)):
             is_exposure = DictionaryColumn.encode(events["kind"]).where("exposure".__eq__)
             is_counted = is_exposure & DictionaryColumn.encode(events["variation"]).where(variations.__contains__)
             times.append(to_microseconds(events["event_time"])[is_counted])
         all_times = np.concatenate(times)
-        return LateRequests(len(all_times), int(all_times.min(initial=NEVER)))
+        requests = len(all_times) * self._partitions // max(len(self._sampled), 1)
+        return LateRequests(requests, int(all_times.min(initial=NEVER)))
 
     def count(self, topic: str, published_after: Instant, recent_offsets: Mapping[int, int]) -> int:
         """Estimate how many events a topic has got since a time, which must be within `SAMPLE_SPAN`.

@@ -26,8 +26,8 @@ def test_the_sample_shrinks_to_its_limit(monkeypatch, max_rows, files, sees_cana
         writer.checkpoint()
 
     traffic = RecentTraffic(lab.storage, newest_manifests(lab.storage), "route", NOW)
-    assert traffic.has_exposure(["candidate"], since=NOON) == sees_canary
-    assert traffic.has_exposure(["control"], since=NOON)
+    assert bool(traffic.exposures(["candidate"], since=NOON).requests) == sees_canary
+    assert traffic.exposures(["control"], since=NOON).requests
 
     read = set()
     lab.storage.on_call = lambda _operation, name: name.startswith("segments/") and read.add(name)
@@ -46,6 +46,7 @@ def test_some_partitions_stand_for_all(monkeypatch):
     lab.storage.on_call = lambda _operation, name: name.startswith("segments/") and reads.append(name)
     traffic = RecentTraffic(lab.storage, [writer.base] * 48, "route", NOON + MINUTE)
     assert (traffic.count("exposures", NOON - MINUTE, {}), len(reads)) == (480, 2)
+    assert traffic.exposures(["control", "candidate"], since=NOON - MINUTE).requests == 480
 
 
 @pytest.mark.parametrize("closes", ["nothing", "everything"])
