@@ -80,7 +80,7 @@ class RollbackRecord(msgspec.Struct, frozen=True, kw_only=True):
         elif not has_failed and (later.by or events[-1].kind == "relapse") and stop not in events:
             events.append(stop)
         elif later.status == self.status == "rolled_back":  # verified again, after a stray request or a restart
-            return replace(self, status_at=later.status_at)
+            return replace(self, status_at=later.status_at, last_request=later.last_request or self.last_request)
 
         # A restarted responder may not know when the flag was changed, so the stop's first file counts.
         last_stop = next(event for event in reversed(events) if event.kind == "stop")

@@ -93,12 +93,14 @@ def test_a_relapse_is_shown_at_once_and_its_stop_is_credited_to_a_person(world, 
 
 def test_one_late_request_is_no_failure_anywhere(world):
     title = headline(world.readout())
+    began_at = to_datetime(world.time + SECOND)
     world.send_late_request()
     for _ in range(8):
         world.run(20 * SECOND)
         status = incident_of(world.storage, world.time)
         assert (status.rollback.status, course(status)) == ("rolled_back", [("stop", "the responder")])
     assert (headline(world.readout()), world.status().harm, world.inbox.titles) == (title, [], ["Rolled back"])
+    assert abs((status.rollback.last_request - began_at).total_seconds()) <= 5
 
 
 @pytest.mark.nightly
