@@ -63,14 +63,21 @@ def rehearse_unassigned(settings: Settings, contract: Contract, now: Instant) ->
 
     one_in = events["one_in"][0].as_py()
     units_a_day = figures.units_a_day and figures.units_a_day * one_in
-    return replace(figures, units_a_day=units_a_day, rehearsed_on="the requests without a variation on control's model")
+    source = "the requests without a variation on control's model"
+    if not _control_model(contract):
+        source = "all requests without a variation, of any feature, since the flag names no model"
+    return replace(figures, units_a_day=units_a_day, rehearsed_on=source)
+
+
+def _control_model(contract: Contract) -> str | None:
+    return contract.variations[contract.control or ""].model_pattern
 
 
 def _read_events(lake: str, contract: Contract, since: Instant) -> pa.Table:
     parameters = {
         "request": UNASSIGNED_EVENT,
         "anonymous": ANONYMOUS_UNIT_PREFIX,
-        "model": contract.variations[contract.control or ""].model_pattern or ".*",
+        "model": _control_model(contract) or ".*",
         "since": since,
         "max_events": _MAX_EVENTS,
     }

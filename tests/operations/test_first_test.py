@@ -6,6 +6,7 @@ import pytest
 
 from contracts.times import to_microseconds
 from operations import first_test
+from operations.dev.starter import StarterFlag
 from operations.first_test import rehearse_unassigned
 from readout.decide.plan import plan
 from readout.observe.rehearsal import rehearse
@@ -56,6 +57,7 @@ def test_requests_without_a_variation_give_the_plan_that_they_would_give_under_t
     expected = plan(flagged.contract(), rehearse(flagged.root, flagged.contract(), LocalEngine))
     figures = figures_of(unassigned)
     assert figures.with_history == ["revenue"]
+    assert figures.rehearsed_on.endswith("on control's model")
     assert plan(unassigned.contract(), figures) == expected
 
     monkeypatch.setattr(first_test, "_MAX_EVENTS", 1_500)
@@ -66,3 +68,10 @@ def test_requests_without_a_variation_give_the_plan_that_they_would_give_under_t
 
 def test_another_features_model_gives_no_figures(tmp_path):
     assert figures_of(shop(tmp_path, partial(without_flag, model="summariser"))) is None
+
+
+def test_a_flag_that_names_no_model_says_that_all_features_count(tmp_path):
+    play = shop(tmp_path, partial(without_flag, model="summariser"))
+    contract = StarterFlag("answer", "p1", "p2", compares="prompts").save(tmp_path / "flags", at(0))
+    settings = Settings(lake=str(play.root), flags=tmp_path / "flags")
+    assert "of any feature" in rehearse_unassigned(settings, contract, to_microseconds(at(0))).rehearsed_on
