@@ -9,7 +9,7 @@ import msgspec
 
 from contracts.durations import Instant
 from contracts.flag_files.fields import ComparisonRule, MetricRule, SegmentRule, State
-from contracts.flags import ROUTE_DIMENSIONS, Contract
+from contracts.flags import ROUTE_DIMENSIONS, Contract, Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.assessment import state_of
 from readout.decide.gate.first_step import describe_skipped_steps
@@ -98,14 +98,18 @@ def _variation_rows(contract: Contract, observed: ObservedRelease) -> Iterator[V
 
 
 def _helper_metrics(contract: Contract) -> list[str]:
-    """Return the metrics that decide nothing, are used by a rollback rule, and read the field of a deciding metric."""
+    """Return the metrics that decide nothing, serve a rollback rule, and measure the same as a deciding metric."""
+
+    def subject(metric: Metric) -> tuple[object, ...]:
+        return metric.event, metric.field, metric.where, metric.quantile, metric.goal
+
     rules = contract.rollback_rules.values()
     watched = {rule.metric for rule in rules if isinstance(rule, ComparisonRule | MetricRule | SegmentRule)}
-    deciding_fields = [(metric.event, metric.field) for metric in contract.plain_metrics if metric.role != "other"]
+    deciding = [subject(metric) for metric in contract.plain_metrics if metric.role != "other"]
     return [
         metric.name
         for metric in contract.plain_metrics
-        if metric.role == "other" and metric.name in watched and (metric.event, metric.field) in deciding_fields
+        if metric.role == "other" and metric.name in watched and subject(metric) in deciding
     ]
 
 

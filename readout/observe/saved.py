@@ -85,8 +85,19 @@ def _decode(file: Path) -> ObservedRelease | SavedCheckpoints:
         case int(number) if number > _FORMAT:
             raise SettingsError(f"--from {file} was written by a later version, in format {number}; upgrade to read it")
         case _:
-            stored = json.loads(text, object_hook=_with_second_readings).get("observed")
+            stored = json.loads(text, object_hook=_upgrade_object).get("observed")
             return msgspec.convert(from_stored_names(stored), ObservedRelease)
+
+
+def _upgrade_object(fields: dict[str, Any]) -> dict[str, Any]:
+    return _with_second_readings(_with_plain_averages(fields))
+
+
+def _with_plain_averages(fields: dict[str, Any]) -> dict[str, Any]:
+    """Convert the JSON object of a `CandidateStats` in format 3, which had only its first metric without weights."""
+    if not isinstance(fields.get("unweighted"), list) or not isinstance(fields.get("metrics"), dict):
+        return fields
+    return fields | {"without_weights": {next(iter(fields["metrics"])): fields["unweighted"]}}
 
 
 def _with_second_readings(fields: dict[str, Any]) -> dict[str, Any]:

@@ -100,8 +100,11 @@ def helper_rows(readout: FullReadout) -> list[MetricRow]:
 
 
 def describe_helpers(readout: FullReadout) -> str:
-    """List the changes in the helper metrics, as in "solved at first (+7.1 points) and total cost (+16%)"."""
-    return join_names(f"{name_in_sentence(readout, row)} ({change(row)})" for row in helper_rows(readout))
+    """List the changes in the helper metrics, as in "solved at first (+7.1 points) and total cost (+16%, worse)"."""
+    return join_names(
+        f"{name_in_sentence(readout, row)} ({change(row)}{', worse' if row.verdict == 'worse' else ''})"
+        for row in helper_rows(readout)
+    )
 
 
 def describe_weighting(readout: FullReadout) -> str:

@@ -1,6 +1,8 @@
 """A flag's page and the terminal say what ran and what was checked, with the results first."""
 
+import json
 import re
+from datetime import UTC, datetime
 from html import unescape
 
 import pytest
@@ -9,7 +11,10 @@ from rich.console import Console
 from contracts.text.formatting import single_value
 from operations.live_facts import create_live_facts
 from readout.decide.explain import explanation
+from readout.decide.readout import readout
 from readout.format import change, round_change
+from readout.observe.lake import observe
+from readout.observe.saved import read_saved, text_to_save
 from readout.observe.unit.path import UnitLookup
 from readout.show import lineup, metric_words
 from readout.show.terminal import render_readout
@@ -148,13 +153,41 @@ def test_results_come_first_and_only_metrics_without_one_have_provisional_values
     assert ("Solved<small>primary" in results, "Total cost" in results) == (True, False)
     assert "Total cost<small>" in rest.partition('<details class="fold" id="helpers">')[2]
     assert text.index("primary") < text.index("Provisional values") < text.index("Right now")
-    assert "Only for rollback rules: total cost (" in text
+    assert re.search(r"Only for rollback rules: total cost \(\S+\)", text)
     assert {note[0] for note in check_notes(result).values()} == {"✓"}
 
     play.edit(metrics={name: metrics[name] for name in ("solved", "cost", "total_cost")}, rollbackWhen=None)
     result = play.read()
     assert result.helper_metrics == []
     assert ('id="provisional"' in page(result), "Provisional" in on_terminal(result)) == (False, False)
+
+
+@slow
+def test_harm_in_a_rules_metric_is_not_folded_away_silently(tmp_path):
+    metrics = {
+        "solved": SOLVED,
+        "cost": COST,
+        "total_cost": metric("cost", "mean", "sum", "decrease"),
+        "highest_costs": metric("cost", "quantile", "each", "decrease", quantile=0.9),
+    }
+    rules = {name: {"metric": name, "worseBy": "90%"} for name in ("total_cost", "highest_costs")}
+    play = Play(tmp_path, metrics=metrics, rollbackWhen=rules)
+    play.traffic(0, 2, 600, cost=1.5)
+    result = play.read()
+    assert result.helper_metrics == ["total_cost"]
+    assert re.fullmatch(r"total cost \(\+\d+%, worse\)", metric_words.describe_helpers(result))
+
+
+@slow
+@pytest.mark.parametrize("flag", ["ramp", "flat"])
+def test_a_saved_readout_of_format_3_keeps_its_plain_average(user, tmp_path, flag):
+    observed = observe(user.settings.lake, flag, datetime.now(UTC))
+    saved = json.loads(text_to_save(observed)) | {"format": 3}
+    stats = saved["observed"]["trials"]["candidate"]
+    stats["unweighted"] = next(iter(stats.pop("without_weights").values()), None)
+    (tmp_path / "saved.json").write_text(json.dumps(saved))
+    rows = readout(read_saved(tmp_path / "saved.json", flag)).unweighted
+    assert (rows, len(rows)) == (readout(observed).unweighted[:1], int(flag == "ramp"))
 
 
 @pytest.mark.parametrize(
