@@ -14,9 +14,9 @@ from contracts.durations import Duration, Instant
 from contracts.times import to_microseconds
 from export.comparisons.experiments import Experiment, SeenWatermark
 from export.destination.table import write_file
-from export.specs import SEGMENTS, UNIT_METRICS, UNITS, TableSpec
+from export.specs import OVER_TIME, SEGMENTS, UNIT_METRICS, UNITS, TableSpec
 from operations.readout_jobs.compute import choose_engine
-from operations.results.tables import metrics_table, segments_table
+from operations.results.tables import metrics_table, over_time_table, segments_table
 from readout.decide.assessment import state_of
 from readout.decide.explain.explanation import headline, summary
 from readout.decide.readout import readout
@@ -52,6 +52,7 @@ class ComparisonFiles(NamedTuple):
     days: TimeSelection | None
     watermarks: Sequence[SeenWatermark]
     is_running: bool
+    has_filled_store: bool = False
     cpu: Duration = 0
 
 
@@ -75,6 +76,7 @@ class ComparisonTask:
             experiment=experiment.key,
             open_engine=engine,
             progress=progress,
+            is_repeated=experiment.is_newest,
         )
         return files._replace(cpu=round((time.process_time() - began) * 1_000_000))
 
@@ -96,13 +98,15 @@ class ComparisonTask:
             UNITS.name: self._write(UNITS, digest, _with_texts(unit_tables, state=observed.phase)),
             UNIT_METRICS.name: self._write(UNIT_METRICS, digest, _read_values(population, observed, result)),
             SEGMENTS.name: self._write(SEGMENTS, digest, [segments_table(result)]),
+            OVER_TIME.name: self._write(OVER_TIME, digest, [over_time_table(result)]),
         }
 
         state = state_of(history.contract, observed)
         in_words = {"headline": headline(result), "explanation": summary(result)}
         [results] = _with_texts([metrics_table(result)], state=state, owner=history.contract.owner, **in_words)
         seen = _with_next_window_ends(watermarks, history, observed.planned_end)
-        return ComparisonFiles(paths, results, digest, days, seen, is_running=state not in _ENDED_STATES)
+        has_filled_store = reader.flag.store is not None and reader.flag.store.is_new
+        return ComparisonFiles(paths, results, digest, days, seen, state not in _ENDED_STATES, has_filled_store)
 
     def _write(self, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> Path:
         path = self.directory / f"{spec.name}-{self.experiment.file_key}.parquet"

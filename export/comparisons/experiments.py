@@ -14,7 +14,7 @@ from contracts.durations import Duration, Instant
 from contracts.flags import Contract
 from export.digests import digest_of
 from export.lake_state import LakeState
-from export.specs import RESULTS, SEGMENTS, UNIT_METRICS, UNITS
+from export.specs import OVER_TIME, RESULTS, SEGMENTS, UNIT_METRICS, UNITS
 from operations.readout_jobs.fingerprint import fingerprint_of, records_fingerprint
 from operations.readout_jobs.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs, choose_refresh
 from operations.readout_jobs.inputs import COST_PER_ROW
@@ -24,7 +24,7 @@ from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
 
 _MAX_NAME_LENGTH: Final = 60
-_TABLES: Final = [spec.definition for spec in (UNITS, UNIT_METRICS, SEGMENTS, RESULTS)]
+_TABLES: Final = [spec.definition for spec in (UNITS, UNIT_METRICS, SEGMENTS, OVER_TIME, RESULTS)]
 
 
 class SeenWatermark(NamedTuple):
@@ -53,6 +53,8 @@ class ExportedExperiment(msgspec.Struct, frozen=True, kw_only=True):
     complete_through: Instant | None
     is_removed: bool = False
     """Whether its rows of `results` say that the flag file was removed."""
+    has_filled_store: bool = False
+    """Whether the comparison began without stored rows, so that the next will cost far less."""
 
 
 @dataclass(frozen=True)
@@ -123,7 +125,8 @@ class Experiment:
 
     def may_wait(self, exported: ExportedExperiment) -> bool:
         """Return whether a slow comparison is as recent as the responder keeps those of the pages."""
-        if exported.inputs.cost <= MAX_QUICK_COST or exported.is_removed != self.is_removed:
+        is_slow = exported.inputs.cost > MAX_QUICK_COST and not exported.has_filled_store
+        if not is_slow or exported.is_removed != self.is_removed:
             return False
         pages_are_newer = self.inputs.stored is not None and self.inputs.stored.at > exported.inputs.at
         return (
