@@ -161,7 +161,7 @@ def _group_by_flag_and_epoch(contracts: Iterable[Contract]) -> dict[str, dict[st
 
 def _retires_loser(before: Contract, after: Contract) -> bool:
     """Return whether an edit retires a variation, and so leaves no two of the old test to compare."""
-    compared = {*before.allocation} or {before.control, *before.candidates}
+    compared = {*filter(None, before.allocation or [before.control, *before.candidates])}
     retired = {*after.flag.retired}
     return bool(retired - {*before.flag.retired}) and len(compared - retired) <= 1
 
