@@ -30,6 +30,8 @@ class ReleaseTraffic:
     excess_since: Mapping[str, Instant] = field(default_factory=dict)
     seen: Collection[str] = ()
     """The variations that a unit has got whom the flag file does not exclude."""
+    late_units: int = 0
+    """How many such units a stopped candidate has had in the last hour, after services had time to follow."""
     replacements: Mapping[str, str] = field(default_factory=dict)
     """The model that answers in place of the variation's own model."""
     failing: Sequence[str] = ()
@@ -67,7 +69,7 @@ class ReleaseTraffic:
                 counts_from[name] = max(counts_from.get(name, self.watched_since), last_step.since_us)
 
         excess = {}
-        seen = set()
+        seen = Counter[str]()
         replacements = {}
         unit_counts = Counter(unit.variation for unit in units)
         for name, _ in unit_counts.most_common(_MAX_VARIATIONS):
@@ -82,8 +84,7 @@ class ReleaseTraffic:
                 continue
             if groups := find_excess(counted, name, allowed, now):
                 excess[name] = groups
-            if any(unit.variation == name and not unit.is_excluded for unit in counted):
-                seen.add(name)
+            seen[name] = sum(unit.variation == name and not unit.is_excluded for unit in counted)
 
         return ReleaseTraffic(
             counts_from=counts_from,
@@ -92,7 +93,8 @@ class ReleaseTraffic:
             served=served,
             excess=excess,
             excess_since={name: self.excess_since.get(name, now) for name in excess},
-            seen=seen,
+            seen={name for name, count in seen.items() if count},
+            late_units=seen[flag.candidate] if flag.history.state == "stopped" else 0,
             replacements=replacements,
             failing=_failing_since_stop(flag, units, now),
         )

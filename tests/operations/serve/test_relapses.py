@@ -179,6 +179,23 @@ def test_under_a_plan_stray_requests_leave_the_rollback_verified(release, reques
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize(("users", "has_failed"), [(MAX_STRAY_REQUESTS, False), (MAX_STRAY_REQUESTS + 1, True)])
+def test_under_a_plan_the_responder_reports_a_trickle_when_the_pages_do(release, users, has_failed):
+    release.inbox.clear()
+    for user in range(users):
+        release.expose([f"cached {user}"], "candidate")
+        go_on(release, 1)
+
+    assert (incident_of(release.storage, release.now).rollback.status == "still_exposed") == has_failed
+    assert len(release.inbox.alarms) == has_failed
+
+    if has_failed:
+        release.stop()
+    go_on(release, 4)
+    assert incident_of(release.storage, release.now).rollback.status == "rolled_back"
+
+
+@pytest.mark.nightly
 def test_requests_just_before_a_quick_verification_are_no_relapse(tmp_path):
     play = Play(tmp_path)
     minute = 1 / 1440
