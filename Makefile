@@ -60,7 +60,7 @@ newest: venv ## install as a user would, without locks or a compiler, on the new
 	build/newest/bin/evidence demo --events 2000 --home build/newest/demo
 
 quick-newest: venv ## the tests of `make test` on the newest supported Python, with all locked packages but flagd's provider
-	$(BIN)/uv venv --quiet --clear --python $(NEWEST_PYTHON) build/quick-newest
+	$(BIN)/uv venv --quiet --system-certs --seed --clear --python $(NEWEST_PYTHON) build/quick-newest
 	printf 'cachebox\nopenfeature-provider-flagd\n' > build/quick-newest/excluded.txt
 	$(INSTALL_ON_NEWEST) --require-hashes --requirement requirements-dev.txt --excludes build/quick-newest/excluded.txt
 	$(INSTALL_ON_NEWEST) --no-build-isolation --editable . --editable client
