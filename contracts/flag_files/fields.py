@@ -400,9 +400,7 @@ class GrossHarmRule(_Block):
     worse_by: Annotated[float, Field(gt=0, lt=0.5)] = Field(
         0.05, description="How much higher than in control the share of such answers may be; `0.05` is five points."
     )
-    event: Name = Field(
-        DEFAULT_CALL_EVENT, description="The earlier place of the flag's `callEvent`, which takes precedence."
-    )
+    event: Name = Field(DEFAULT_CALL_EVENT, description="The same as the flag's `callEvent`, which takes precedence.")
 
 
 class SegmentRule(_Block):

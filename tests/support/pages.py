@@ -136,6 +136,7 @@ def anchors(page: Path) -> set[str]:
 
 def blocks(chapter: str = "", language: str = "", page: str = README) -> list[Block]:
     """Return the fenced blocks of a page; of one chapter and one language if these are given."""
+    assert not chapter or f"## {chapter}" in page.splitlines(), f"the page has no chapter {chapter!r}"
     found, here = [], ""
     for match in re.finditer(r"^## ([^\n]+)$|^```(\w+)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL):
         here = match[1] or here
