@@ -82,7 +82,7 @@ def _unapproved_candidate(situation: ReleaseSituation) -> ReleaseProblem | None:
         return ReleaseProblem("unapproved", text, _adopt_or_stop(flag_key))
 
     groups = sorted(str(group.segment or "users") for group in situation.unapproved_traffic.get(candidate, ()))
-    if groups or situation.is_still_exposed or situation.has_relapsed:
+    if groups or situation.is_still_exposed:
         text = f"The exposures of {join_names(groups or ['users'])} show too much of the candidate. {approval}"
         fix = f"To roll back: {command('stop', flag_key)}" if situation.served else _adopt_or_stop(flag_key)
         return ReleaseProblem("unapproved", text, f"{_CHECK_THE_SDK} {fix}")

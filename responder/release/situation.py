@@ -18,7 +18,6 @@ from readout.release_result import GroupTraffic, ProposedStep, ReleaseProgress
 from readout.result import NextStep
 from responder.flag_services.splits import ServiceSplit, Targeting
 from responder.release.traffic import ReleaseTraffic
-from signals.responses import MAX_STRAY_REQUESTS
 
 MAX_LAKE_LAG: Final = 30 * MINUTE
 """How old the evidence for a stage may be, without the time to compute it. It must also be newer than the approval."""
@@ -131,11 +130,6 @@ class ReleaseSituation:
             if is_waiting or (progress and name in progress.resumed):
                 del excess[name]
         return excess
-
-    @property
-    def has_relapsed(self) -> bool:
-        """Whether a stopped candidate has more than stray users while its signal is open, however small their share."""
-        return self.has_open_signal and self.traffic.late_units > MAX_STRAY_REQUESTS
 
     @property
     def has_excess(self) -> bool:

@@ -30,8 +30,6 @@ class ReleaseTraffic:
     excess_since: Mapping[str, Instant] = field(default_factory=dict)
     seen: Collection[str] = ()
     """The variations that a unit has got whom the flag file does not exclude."""
-    late_units: int = 0
-    """How many such units a stopped candidate has had in the last hour, after services had time to follow."""
     replacements: Mapping[str, str] = field(default_factory=dict)
     """The model that answers in place of the variation's own model."""
     failing: Sequence[str] = ()
@@ -69,7 +67,7 @@ class ReleaseTraffic:
                 counts_from[name] = max(counts_from.get(name, self.watched_since), last_step.since_us)
 
         excess = {}
-        seen = Counter[str]()
+        seen = set()
         replacements = {}
         unit_counts = Counter(unit.variation for unit in units)
         for name, _ in unit_counts.most_common(_MAX_VARIATIONS):
@@ -84,7 +82,8 @@ class ReleaseTraffic:
                 continue
             if groups := find_excess(counted, name, allowed, now):
                 excess[name] = groups
-            seen[name] = sum(unit.variation == name and not unit.is_excluded for unit in counted)
+            if any(unit.variation == name and not unit.is_excluded for unit in counted):
+                seen.add(name)
 
         return ReleaseTraffic(
             counts_from=counts_from,
@@ -93,8 +92,7 @@ class ReleaseTraffic:
             served=served,
             excess=excess,
             excess_since={name: self.excess_since.get(name, now) for name in excess},
-            seen={name for name, count in seen.items() if count},
-            late_units=seen[flag.candidate] if flag.history.state == "stopped" else 0,
+            seen=seen,
             replacements=replacements,
             failing=_failing_since_stop(flag, units, now),
         )

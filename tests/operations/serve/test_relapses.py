@@ -1,5 +1,6 @@
 """After a rollback, the pages, the responder and `evidence status` tell the same story."""
 
+import json
 import re
 from html import unescape
 
@@ -179,20 +180,16 @@ def test_under_a_plan_stray_requests_leave_the_rollback_verified(release, reques
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(("users", "has_failed"), [(MAX_STRAY_REQUESTS, False), (MAX_STRAY_REQUESTS + 1, True)])
-def test_under_a_plan_the_responder_reports_a_trickle_when_the_pages_do(release, users, has_failed):
+def test_under_a_plan_new_users_of_a_stopped_candidate_page_but_its_old_conversations_do_not(release):
+    exposures = [json.loads(record.value) for record in release.topics.logs["exposures"][0]]
+    conversations = [each["unitId"].removeprefix("user ") for each in exposures if each["variation"] == "candidate"]
+    assert len(conversations) > MAX_STRAY_REQUESTS
+
     release.inbox.clear()
-    for user in range(users):
-        release.expose([f"cached {user}"], "candidate")
-        go_on(release, 1)
-
-    assert (incident_of(release.storage, release.now).rollback.status == "still_exposed") == has_failed
-    assert len(release.inbox.alarms) == has_failed
-
-    if has_failed:
-        release.stop()
-    go_on(release, 4)
-    assert incident_of(release.storage, release.now).rollback.status == "rolled_back"
+    for users, alarms in ((conversations[: MAX_STRAY_REQUESTS + 1], 0), (range(1000, 1030), 1)):
+        release.expose(users, "candidate")
+        go_on(release, 3)
+        assert len(release.inbox.alarms) == alarms
 
 
 @pytest.mark.nightly
