@@ -5,7 +5,7 @@ import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import type { Request } from "./request.ts";
 
 const MODEL_PATH =
-  /(\/completions|\/v1\/(responses|messages)|\/openai\/responses|\/api\/(chat|generate)|:(streamG|g)enerateContent|(\/v1\w*|\/locations\/[^/]+)\/interactions|(?<!count-tokens):(streamR|r)awPredict|\/model\/.+\/(converse|invoke)[a-z-]*|\.(PredictionService|GenerativeService|GRPCInferenceService)\/\w+|\/xai_api\.Chat\/\w+)(\?|$)/;
+  /(\/completions|\/v1\/(responses|messages)|\/openai\/responses|\/api\/(chat|generate)|:(streamG|g)enerateContent|(\/v1(alpha|beta)\d*|\/locations\/[^/]+)\/interactions|(?<!count-tokens):(streamR|r)awPredict|\/model\/.+\/(converse|invoke)[a-z-]*|\.(PredictionService|GenerativeService|GRPCInferenceService)\/\w+|\/xai_api\.Chat\/\w+)(\?|$)/;
 
 /** Where Node.js reports the requests of `fetch`, of `node:http`, and of `node:http2`, which Bedrock's SDK and gRPC use. */
 const CHANNELS = ["undici:request:create", "http.client.request.start", "http2.client.stream.created"];

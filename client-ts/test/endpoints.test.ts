@@ -78,6 +78,7 @@ for (const [path, isModel] of Object.entries({
   "/v1/projects/shop/locations/global/publishers/anthropic/models/claude-opus-4-5:streamRawPredict": true,
   "/v1/projects/shop/locations/global/publishers/anthropic/models/count-tokens:rawPredict": false,
   "/v1/customers/7/interactions": false,
+  "/api/v1/interactions": false,
 }))
   test(`${path} is ${isModel ? "a" : "no"} model's endpoint`, async () => {
     const published = new MemoryPublisher();

@@ -26,7 +26,7 @@ _API_ERRORS: Final = {
 _BEDROCK_CALLS: Final = ("Converse", "ConverseStream", "InvokeModel", "InvokeModelWithResponseStream")
 _MODEL_URL: Final = re.compile(
     r"(/completions|/v1/(responses|messages)|/openai/responses|/api/(chat|generate)|:(streamG|g)enerateContent"
-    r"|(/v1\w*|/locations/[^/]+)/interactions|(?<!count-tokens):(streamR|r)awPredict"
+    r"|(/v1(alpha|beta)\d*|/locations/[^/]+)/interactions|(?<!count-tokens):(streamR|r)awPredict"
     r"|/model/.+/(converse|invoke)[a-z-]*"
     r"|\.(PredictionService|GenerativeService|GRPCInferenceService)/\w+|/xai_api\.Chat/\w+)(\?|$)"  # gRPC
 )

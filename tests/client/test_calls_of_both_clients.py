@@ -224,6 +224,7 @@ def test_bad_json_before_a_fallback_is_no_failed_call():
         ("https://example.com/v1beta/interactions", "large, large failed ReadTimeout"),
         ("https://example.com/v1/publishers/anthropic/models/claude:rawPredict", "large, large failed ReadTimeout"),
         ("https://example.com/v1/customers/7/interactions", "large"),
+        ("https://example.com/api/v1/interactions", "large"),
         ("https://example.com/orders", "large"),
         (None, "large"),
     ],
