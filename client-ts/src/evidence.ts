@@ -105,7 +105,9 @@ export class Evidence {
       this.#open.delete(request);
       unfinished.requests.delete(request);
       this.#record(assignments, request, ids, options);
-      if (!assignments.every(Boolean)) this.#recordUndecided(undecided, request);
+      // An undefined that `assignmentOf` has not named may be of any flag.
+      const missing = assignments.filter((assignment) => !assignment).length;
+      if (missing) this.#recordUndecided(undecided.length < missing ? [] : undecided, request);
     });
     const ids = new RunIds(this.#requestIds, request, assignments, options, this.#reportOdd);
     this.#open.add(request);

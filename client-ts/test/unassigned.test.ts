@@ -68,6 +68,8 @@ test("only a flag that gave no assignment gets heartbeats", (context) => {
   const details = { flagKey: "tone", value: "p1", reason: "DISABLED" };
   evidence.run(assignmentOf(details, { targetingKey: "u" }, { unit: "user" }), answer);
   assert.deepEqual(heartbeats(), ["flag:tone"]);
+  evidence.run([undefined, assignmentOf(details, { targetingKey: "u" }, { unit: "user" })], answer);
+  assert.deepEqual(heartbeats(), ["flag:tone", "flag:route"]);
 });
 
 for (const id of ["c1", undefined])

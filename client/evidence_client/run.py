@@ -445,8 +445,11 @@ class Run:
             evidence._record(assignments, route, call, promised, hedged=self._hedged)  # noqa: SLF001 - internal
         else:
             evidence._record_unassigned(self._caller, route, call, promised, hedged=self._hedged)  # noqa: SLF001
-        if self._has_flag and len(assignments) < len(self._assignments):
-            evidence._record_undecided(self._undecided_flags, route, call)  # noqa: SLF001 - internal
+        undecided = len(self._assignments) - len(assignments)
+        if self._has_flag and undecided:
+            # A None that `Assignments.of` has not returned may be of any flag.
+            flags = self._undecided_flags if len(self._undecided_flags) >= undecided else ()
+            evidence._record_undecided(flags, route, call)  # noqa: SLF001 - internal
 
     def _is_open(self) -> bool:
         if self._entered:

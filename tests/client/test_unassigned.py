@@ -111,6 +111,7 @@ def test_only_a_flag_that_gave_no_assignment_gets_heartbeats():
     assert heartbeats_of(Assignments({"route": "user", "tone": "user"}).of("tone", "ada")) == ["flag:tone"]
     assert heartbeats_of([None, TONE]) == ["flag:route"]
     assert heartbeats_of(None) == ["flag:route", "flag:tone"]
+    assert heartbeats_of([None, Assignments({"tone": "user"}).of("tone", "ada")]) == ["flag:route", "flag:tone"]
 
 
 @pytest.mark.parametrize("response_id", ["c1", None])
