@@ -1,7 +1,7 @@
 """Detects severe issues, which guardrail events report: `{severity: severe, confirmed: true}`. Pure.
 
-A report that could be about several variations gives a warning for the whole flag, and rolls nothing back. So does a
-severe event with a low value, if its check also has milder events: once per check, it asks which of the two decides.
+A report that could be about several variations gives a warning for the whole flag, and rolls nothing back. So does
+an event with a low value, if its check also has milder events: once per check, it asks which of the two decides.
 """
 
 from collections.abc import Iterable, Iterator
@@ -104,7 +104,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         arrive in another batch.
         """
         checks = self._observe_checks(filter_by_kind(events, "guardrail"))
-        is_low = checks.label == CheckResult.LOW_VALUE
+        is_low = checks.is_low
         checks = replace(checks, unit=np.where(is_low, checks.unit, ALWAYS_SAMPLED_UNIT))
         observations = concatenate([checks.findings, checks.at(is_low), checks.sample_milder()])
         if "variation" not in events.column_names:
@@ -127,7 +127,9 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         results = {
             CheckResult.FINDING: counts & (sizes >= min_sizes),
             CheckResult.LOW_VALUE: counts & is_undeclared & is_severe,
-            CheckResult.MILDER: is_undeclared & ~is_severe,
+            CheckResult.LOW_WARNING: counts & is_undeclared,
+            CheckResult.INFO: is_undeclared & severities.where(lambda severity: severity == "info"),
+            CheckResult.WARNING: is_undeclared & ~is_severe,
         }
         return replace(
             rows,
@@ -195,9 +197,8 @@ class SevereIssueDetector(Detector[GuardrailRule]):
 
     def summary(self, signal: Signal) -> str:
         if signal.doubted_check:
-            return (
-                f"a severe event of {signal.doubted_check} is no finding, since its value is under {MIN_FINDING_SCORE}"
-            )
+            event = "a severe event" if self.rule.severity else "an event"
+            return f"{event} of {signal.doubted_check} is no finding, since its value is under {MIN_FINDING_SCORE}"
         return self._name_issue(signal.variation, " or ".join(self.rule.guardrails or ["severe finding"]))
 
     def _name_issue(self, variation: str | None, issue: str) -> str:
@@ -217,7 +218,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         if signal.doubted_check:
             is_about_flag = "len(variations) > 0"
             is_low = f"size < {MIN_FINDING_SCORE}"
-            conditions = [is_about_flag, "severity = 'severe'", is_low, f"guardrail = {literal(signal.doubted_check)}"]
+            conditions = [is_about_flag, severity, is_low, f"guardrail = {literal(signal.doubted_check)}"]
         elif signal.variation:
             conditions = [f"variations = [{literal(signal.variation)}]", severity, is_finding]
         else:

@@ -25,14 +25,17 @@ DURING_REQUEST: Final = MINUTE
 
 
 class CheckResult(IntEnum):
-    """What a guardrail event means to a rule."""
+    """What a guardrail event means to a rule. All results after `LOW_VALUE` have a milder severity."""
 
     IGNORED = 0
     FINDING = 1
     LOW_VALUE = 2
     """Severe, but too low for a finding. The flag file does not say whether the check's value or severity decides."""
-    MILDER = 3
-    """Not severe, and of such a check."""
+    LOW_WARNING = 3
+    """The same for a warning, if the rule counts warnings."""
+    WARNING = 4
+    INFO = 5
+    """The other events of such a check that are not severe."""
 
 
 @dataclass
@@ -67,9 +70,16 @@ class FindingArrays(EventArrays):
         return self.at(self.label == CheckResult.FINDING)
 
     @property
+    def is_low(self) -> Booleans:
+        """Which events would be findings if their severity decided."""
+        return np.isin(self.label, [CheckResult.LOW_VALUE, CheckResult.LOW_WARNING])
+
+    @property
     def is_doubted(self) -> Booleans:
-        """Which events have a low value, and are severe although other events of their check are not."""
-        return (self.label == CheckResult.LOW_VALUE) & np.isin(self.key, self.key[self.label == CheckResult.MILDER])
+        """Which events have a low value, although other events of their check have a milder severity."""
+        has_milder = np.isin(self.key, self.key[self.label > CheckResult.LOW_VALUE])
+        has_info = np.isin(self.key, self.key[self.label == CheckResult.INFO])
+        return self.is_low & np.where(self.label == CheckResult.LOW_VALUE, has_milder, has_info)
 
     @property
     def flagless_findings(self) -> Self:
@@ -78,9 +88,10 @@ class FindingArrays(EventArrays):
         return self.at(is_reported & (self.variation == ANY_VARIATION))
 
     def sample_milder(self) -> Self:
-        """Return one milder event of each guardrail and minute."""
-        milder = self.at(self.label == CheckResult.MILDER)
-        _, rows = np.unique(hash_rows(milder.key, milder.time // MINUTE), return_index=True)
+        """Return one milder event of each guardrail, minute and result."""
+        milder = self.at(self.label >= CheckResult.WARNING)
+        kinds = hash_rows(milder.key, milder.time // MINUTE, milder.label.astype(np.int64))
+        _, rows = np.unique(kinds, return_index=True)
         return milder.at(rows)
 
 

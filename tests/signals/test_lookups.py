@@ -142,6 +142,28 @@ def test_a_low_value_is_a_finding_only_if_the_flag_file_says_so(
     assert [signal["severity"] for signal in backtest_rule(detector, past)["fired"]] == severities
 
 
+@pytest.mark.parametrize(
+    ("earlier", "severity", "decides", "severities"),
+    [
+        ("info", "warning", None, ["warning"]),
+        ("info", "warning", "severity", ["severe"]),
+        ("info", "warning", "value", []),
+        ("warning", "warning", None, []),
+        ("warning", "severe", None, ["warning"]),
+    ],
+)
+def test_a_rule_that_counts_warnings_asks_about_their_low_values_too(tmp_path, earlier, severity, decides, severities):
+    rules = {"unsafe": {"guardrails": ["unsafe_answer"], "confirmed": True}}
+    play = Play(tmp_path, rollbackWhen=rules, findings=decides and {"unsafe_answer": decides})
+    play.traffic(1 - HOUR, 1 + 2 * MINUTE, 20)
+    play.expose(1 - 40 * MINUTE, "ada", "candidate")
+    play.send("guardrails", 1 - 30 * MINUTE, "ada", "candidate", **FINDING | {"severity": earlier, "value": 0.1})
+    play.send("guardrails", 1, "ada", "candidate", **FINDING | {"severity": severity, "value": 0.2})
+    signals = fired(play, 1 + 2 * MINUTE)
+    assert [signal.severity for signal in signals] == severities
+    assert all(explain_signal(tmp_path, signal)["incidents"]["reports"] for signal in signals)
+
+
 def test_a_low_value_is_asked_about_once_and_hides_no_later_finding(tmp_path):
     play = play_check(tmp_path, ("info", 0.9), 0.2)
     [warning] = fired(play, 1 + 2 * MINUTE)
