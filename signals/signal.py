@@ -141,6 +141,11 @@ class Signal(_Part):
         return self.segment.removeprefix(CHECK_PREFIX) if self.kind == "severe_issue" and self.segment else None
 
     @property
+    def is_about_segment(self) -> bool:
+        """Whether `segment` names some users, and not a check."""
+        return self.segment is not None and not self.doubted_check
+
+    @property
     def is_severe_issue(self) -> bool:
         """Whether this reports a finding, which a person must acknowledge."""
         return self.kind == "severe_issue" and not self.doubted_check

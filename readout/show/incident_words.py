@@ -78,12 +78,13 @@ def next_action(signal: Signal, rollback: RollbackRecord | None, plan: PlannedFl
         return "To restart", how_to_restart(signal.flag_key, has_plan=plan is not None)
     stop_command = plan.stop_command(signal.variation) if plan and signal.asks_for_stop else None
     action = stop_command or signal.action.immediate or "The flag file does not say (rollbackAction.immediate)."
-    return "What to do" if signal.unusual and signal.severity == "warning" else "To stop at once", action
+    only_asks = signal.doubted_check or (signal.unusual and signal.severity == "warning")
+    return "What to do" if only_asks else "To stop at once", action
 
 
 def action_for_segment(signal: Signal, plan: PlannedFlag | None) -> str | None:
     """Say how to take the variation away from the segment of a signal; None if it has no segment."""
-    if signal.segment is None:
+    if not signal.is_about_segment:
         return None
     can_exclude = plan and plan.stop_command(signal.variation) and not signal.is_about_excluded_users
     return command("exclude", signal.flag_key) if can_exclude else signal.action.scoped

@@ -214,7 +214,7 @@ class RollbackReports:
 
         # The first signal that a rollback helps, or else the first signal, gives the advice and the link.
         main_signal = max(rollback.signals, key=lambda signal: signal.rollback_helps)
-        advice = main_signal.action.scoped if main_signal.segment else main_signal.action.immediate
+        advice = main_signal.action.scoped if main_signal.is_about_segment else main_signal.action.immediate
         if stop_command and main_signal.asks_for_stop and rollback.stop is None:  # else the stop is already approved
             advice = stop_command
         if status == "rolled_back":

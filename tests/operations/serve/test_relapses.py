@@ -141,6 +141,15 @@ def go_on(release, minutes):
         release.respond(1)
 
 
+def test_under_a_plan_only_a_segment_is_to_be_excluded_and_not_a_doubted_check(release):
+    plan = release.desk.read()
+    of_users = release.raise_signal(id="a", segment="plan=pro")
+    of_check = release.raise_signal(id="b", kind="severe_issue", severity="warning", segment="guardrail=tone")
+    assert incident_words.action_for_segment(of_users, plan) == f"evidence release exclude {release.flag.key}"
+    assert incident_words.action_for_segment(of_check, plan) is None
+    assert incident_words.next_action(of_check, None, plan)[0] == "What to do"
+
+
 @pytest.mark.nightly(except_for=["ada"])
 @pytest.mark.parametrize("by", ["ada", "hand"])
 def test_under_a_plan_a_second_stop_ends_the_failure(release, by):

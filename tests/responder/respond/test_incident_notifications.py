@@ -5,6 +5,7 @@ import pytest
 from contracts.durations import MINUTE
 from contracts.times import to_datetime
 from responder.respond.metrics import ResponderHealth
+from signals.signal import Action
 from sinks.pipeline_health import FlagGuard, PipelineHealth
 from tests.support.responder_scene import NO_HEALTHIER, burst
 
@@ -158,6 +159,16 @@ def test_a_late_end_of_an_incident_does_not_resolve_the_next_incident(scene):
 def test_a_warning_is_urgent_only_if_users_are_known_to_be_harmed(scene, fields, is_urgent):
     burst(scene, severity="warning", **fields)
     assert [notification.needs_action for notification in scene.inbox] == [is_urgent]
+
+
+@pytest.mark.parametrize(
+    ("kind", "segment", "advice"),
+    [("severe_issue", "guardrail=faithfulness", "answer the question"), ("failures", "plan=pro", "exclude it")],
+)
+def test_a_warning_about_a_check_has_its_question_and_one_about_a_segment_its_advice(scene, kind, segment, advice):
+    action = Action(immediate="answer the question", scoped="exclude it")
+    burst(scene, severity="warning", kind=kind, segment=segment, action=action)
+    assert f"Next: {advice}" in scene.inbox[0].lines
 
 
 @pytest.mark.parametrize(("minutes_apart", "alerts"), [(5, 1), (6, 2)])
