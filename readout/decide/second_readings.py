@@ -229,7 +229,7 @@ class SecondReadings:
         rated = control.parts[number] if control.parts else control
         has_no_noes = value_or_zero(rated) >= NEARLY_ALL_SHARE and not rated.units_with_zero
         for reading in _sampled("scale", stats, question):
-            yield replace(reading, metric=as_mean, must_confirm=has_no_noes)
+            yield replace(reading, metric=as_mean, must_confirm=has_no_noes or reading.pair.control.summary is None)
 
     def _with_unitless_events(self, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
         """Give the candidate all rejected events without a unit, if they would count against it."""

@@ -36,6 +36,8 @@ from readout.statistics import SPLIT_LEVEL, split_p_value
 _FORMAT: Final = 4
 """Incremented whenever earlier versions could not read the file."""
 
+_NO_SAMPLES: Final = [msgspec.to_builtins(EMPTY_SAMPLE)] * 2
+
 
 @dataclass(frozen=True, slots=True)
 class SavedCheckpoints:
@@ -108,6 +110,7 @@ def _with_second_readings(fields: dict[str, Any]) -> dict[str, Any]:
         "undeclared_split": [fields["declared"]],
         "attrition": [fields.get("per_unit")],
         "outage": [fields.get("without_outages")],
+        "scale": [fields.get("reads_scale") and _NO_SAMPLES],  # the file lacks the means, so they confirm nothing
         "doubted_ids": [fields.get("recount"), *fields.get("other_copies", ())],
     }
     return fields | {"second_readings": {cause: pairs for cause, pairs in by_cause.items() if pairs[0]}}

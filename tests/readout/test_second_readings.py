@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.observe.saved import read_saved, text_to_save
 from tests.support.readout.damage import dlq
@@ -99,6 +100,25 @@ def test_a_saved_readout_of_format_3_keeps_its_second_readings(tmp_path):
         stats |= {"declared": None, "recount": recount, "other_copies": other_copies, "without_outages": None}
     (tmp_path / "saved.json").write_text(json.dumps(saved))
     assert text_to_save(read_saved(tmp_path / "saved.json", "route")) == text_to_save(observed)
+
+
+@pytest.mark.parametrize("options", [{}, {"missing": 0}])
+def test_a_saved_readout_of_format_3_that_was_held_for_its_ratings_stays_held(tmp_path, options):
+    liked = metric("up", "proportion", "last", "increase", event="rated", margin=0.2, **options)
+    play = guarded(tmp_path / "lake", liked=liked)
+    for day, unit, variation, rate in better(play):
+        play.call(day, unit, variation, rate)
+        if play.rng.random() < 0.8:
+            play.send("outcomes", day + MINUTE, unit, variation, event="rated", up=int(play.rng.integers(1, 6)))
+    play.work()
+    saved = json.loads(text_to_save(observe(play.root, "route", at(play.now)))) | {"format": 3}
+
+    for reads_scale, proposal in ((True, "continue"), (False, "expand")):
+        stats = saved["observed"]["trials"]["candidate"]["metrics"]["liked"]
+        stats |= {"declared": None, "reads_scale": reads_scale}
+        (tmp_path / "saved.json").write_text(json.dumps(saved))
+        result = readout(read_saved(tmp_path / "saved.json", "route"))
+        assert (result.proposal, "Are these ratings?" in said(result)) == (proposal, reads_scale)
 
 
 def test_a_long_outage_with_a_changing_rate_is_no_daily_failure(tmp_path):
