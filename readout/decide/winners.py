@@ -67,9 +67,10 @@ def choose_winner(
 
 
 def _choose_ranking_metric(winners: Sequence[CandidateAssessment]) -> Metric | RatioMetric:
-    """Return the first metric on which any winner is better. This is usually the primary metric."""
+    """Return the first metric on which any winner is better, or else the primary metric."""
     metrics = metrics_by_role(winners[0].contract)
-    return next(metric for metric in metrics if any(winner.verdict(metric) == "better" for winner in winners))
+    gains = (metric for metric in metrics if any(winner.verdict(metric) == "better" for winner in winners))
+    return next(gains, metrics[0])
 
 
 def _count_defeats(

@@ -352,6 +352,13 @@ def test_of_two_winners_the_better_one_becomes_the_default(solved, lead):
     assert lead in explanation.summary(result)
 
 
+def test_two_candidates_may_both_pass_without_a_gain():
+    observed = observation(
+        {"small": {}, "large": {}}, units=1_000_000, more="  goal: as_good\n", margins={"solved": 0.03}
+    )
+    assert readout(observed).next_steps == {"small": "expand", "large": "expand"}
+
+
 def test_the_forecast_uses_the_variance_of_a_noisy_candidate():
     observed = in_state("ab", BETTER, units=20_000)
     control, candidate = pair = observed.candidates["candidate"].metrics["refunds"].overall
