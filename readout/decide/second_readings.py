@@ -31,6 +31,7 @@ from readout.observed import (
     value_or_zero,
 )
 from readout.result import ReasonCode
+from readout.statistics import CANARY_HARM_LEVEL
 
 DIFFERING_COPIES_FIX: Final = (
     "If so, publish them again with the outcome's timestamp and a higher evidence.version. If not, give each event its "
@@ -109,6 +110,7 @@ class SecondReadings:
             self._with_unitless_events,
             self._with_handovers,
             self._with_history,
+            self._without_history,
         )
         return [reading for read in readings for reading in read(metric, stats)]
 
@@ -267,6 +269,26 @@ class SecondReadings:
             seen=f"The variations differed in {plain(metric.name)} before the release, so its change is plain.",
         )
         return _sampled("history", stats, question)
+
+    def _without_history(self, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[SecondReading]:
+        """Doubt a history that explains harm, by the standard that holds a canary, unless the start is declared.
+
+        The lake may have begun in the middle of the test. Then the history has the candidate's effect too.
+        """
+        if self.contract.states or self.observed.plan or not stats.overall.control.adjustment:
+            return
+        pair = ControlAndCandidate(*(replace(sample, adjustment=None) for sample in stats.overall))
+        if looks_worse(compare(pair, metric, ComparisonCriteria(CANARY_HARM_LEVEL)), metric):
+            names = " and ".join(part.name for part in metric.parts)
+            start = f"{self._stats.periods[0].from_:%Y-%m-%dT%H:%M:%SZ}"
+            question = Question(
+                "ambiguous",
+                "without the history",
+                "Did the candidate run before that?",
+                f"If so, add cuped: false to the metric {names}. If not, add states: [{{state: ab, from: {start}}}].",
+                seen="The flag file has no states, so the history ends at the first exposure.",
+            )
+            yield SecondReading("history", pair, question)
 
     def _ask_about_ids(self, doubted: DoubtedIds) -> Question:
         seen = describe_doubted_ids(doubted)

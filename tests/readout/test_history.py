@@ -13,7 +13,7 @@ from readout.observe.rehearsal import rehearse
 from readout.show import metric_words, undecided_words
 from sinks.committing.contract_store import ContractStore
 from sinks.maintenance.forgetting import UnitRemover
-from tests.support.readout.releases import COST, MINUTE, Play, at, metric, row, said
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, said
 from unit_metrics.tasks.engine import LocalEngine
 from unit_metrics.tasks.store_directory import STORE_VARIABLE
 from unit_metrics.views import read_experiment
@@ -173,6 +173,27 @@ def test_a_lead_that_the_candidates_users_had_before_is_no_win_until_the_questio
 
     play.edit(metrics={"revenue": REVENUE | {"cuped": False}})
     assert row(play.read(), "revenue").verdict == "better"
+
+
+@pytest.mark.parametrize("price", [1, 1.2])
+def test_a_history_that_explains_harm_is_doubted_until_the_start_of_the_test_is_declared(tmp_path, price):
+    spend = REVENUE | {"goal": "decrease", "margin": "10%"}
+    play = Play(tmp_path, day=-30, states=None, metrics={"solved": SOLVED, "spend": spend}, guardrailMetrics=["spend"])
+    for number, habit in enumerate(play.rng.lognormal(3, 0.9, USERS // 2).tolist()):
+        for variation, rate, amount in (("control", 0.6, habit), ("candidate", 0.8, habit * price)):
+            unit, day = f"{variation} {number}", 8 * number / USERS
+            order(play, -3, unit, amount)
+            play.call(day, unit, variation, rate)
+            order(play, day + MINUTE, unit, amount)
+    play.call(6, "last", "control")
+    play.call(6, "other last", "candidate")
+
+    result = play.read()
+    is_asked = "If not, add states: [{state: ab, from: 2026-06-08T00:00:00Z}]." in said(result)
+    assert (result.proposal, is_asked) == (("expand", False) if price == 1 else ("continue", True))
+
+    play.edit(states=[("ab", 0)])
+    assert play.read().proposal == "expand"
 
 
 def test_a_ratio_gains_from_the_histories_of_its_parts(tmp_path):
