@@ -16,7 +16,9 @@ const { examples, responses, pauseMs } = (await json(process.stdin)) as {
 };
 
 async function call(name: string) {
-  await sleep(pauseMs + 2); // a timer may fire early
+  await Promise.resolve(); // the pause begins only once the run has got this promise
+  const end = performance.now() + pauseMs + 1;
+  while (performance.now() < end) await sleep(end - performance.now()); // a timer may fire early
   if (name === "timeout") throw new TimeoutError();
   if (name === "api_error") throw new APIConnectionError({});
   return structuredClone(responses[name]);
