@@ -338,7 +338,7 @@ def test_the_suggested_margin_accepts_the_price_of_a_trade_off(tmp_path, control
     play = Play(tmp_path)
     for day, unit, variation, rate in better(play, count=1_000):
         play.call(day, unit, variation, rate, cost=1 if variation == "candidate" else control_cost)
-    [margin] = re.findall(r'write "margin: (.+?)"', said(play.read()))
+    [margin] = re.findall(r"margin: (\S+) for cost", said(play.read()))
 
     cost = metric("cost", "mean", "mean", "decrease", margin=margin if "%" in margin else float(margin))
     play.edit(metrics={"solved": SOLVED, "cost": cost})
