@@ -47,8 +47,8 @@ def _stars(request: Request, variation: str, luck: Random) -> None:
 
 
 def _more_waits(request: Request, variation: str, luck: Random) -> None:
-    if request.user_number % 20 < (12 if variation == "candidate" else 3):
-        request.follow_ups.append(FollowUp("outcome", 9, {"event": "waited", "minutes": luck.uniform(5, 15)}))
+    if variation == "candidate" or request.user_number % 20 < 3:
+        request.follow_ups.append(FollowUp("outcome", 9, {"event": "waited", "minutes": luck.uniform(3, 15)}))
 
 
 def _tickets_without_a_unit(request: Request, variation: str, _: Random) -> None:

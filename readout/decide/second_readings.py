@@ -141,7 +141,7 @@ class SecondReadings:
                 "without the dominant unit or customer",
                 "Is it a bot or a test?",
                 "If so, exclude its segment." + (" If not, a cap such as p99 limits its value." if may_cap else ""),
-                seen=f"{capitalize_first(str(dominant))} has {part}.",
+                seen=f"{capitalize_first(str(dominant))} {'have' if dominant.more else 'has'} {part}.",
             )
             yield SecondReading("dominant", dominant.others, question)
 

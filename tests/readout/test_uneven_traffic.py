@@ -133,7 +133,7 @@ def test_two_customers_cannot_cause_a_win(tmp_path, attribute):
         play.call(day, unit, variation, rate, ran={"attributes": {attribute: customer}})
     result = play.read()
     assert (result.proposal, row(result).cause) == ("continue", "dominant")
-    assert "' and 1 more, with 4" in said(result)
+    assert "' and 1 more have 4" in said(result)
 
 
 @pytest.mark.slow
