@@ -17,7 +17,7 @@ from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.margins import Margin
 from contracts.metrics.traits import NEARLY_ALL_SHARE, reads_yes_or_no
 from contracts.releases.commands import command
-from contracts.text.formatting import count_of, share
+from contracts.text.formatting import count_of, share, verb_for
 from contracts.text.one_line import shorten
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
 from readout.format import capitalize_first, join_names, moment, plain, shortlist
@@ -141,7 +141,7 @@ class SecondReadings:
                 "without the dominant unit or customer",
                 "Is it a bot or a test?",
                 "If so, exclude its segment." + (" If not, a cap such as p99 limits its value." if may_cap else ""),
-                seen=f"{capitalize_first(str(dominant))} {'have' if dominant.more else 'has'} {part}.",
+                seen=f"{capitalize_first(str(dominant))} {verb_for(1 + dominant.more, 'have')} {part}.",
             )
             yield SecondReading("dominant", dominant.others, question)
 
