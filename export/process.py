@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from contracts.durations import MINUTE, SECOND, Duration, Instant
+from contracts.durations import HOUR, MINUTE, SECOND, Duration, Instant
 from contracts.errors import LakeError, StorageUnavailable
 from export.comparisons.comparison_files import ComparisonFiles, ComparisonTask
 from export.comparisons.tables import ComparisonLane
@@ -35,7 +35,10 @@ POLL_INTERVAL: Final = 30 * SECOND
 """How often it looks for deletions, and retries a round that has failed, unless rounds are more frequent."""
 
 CPU_SHARES: Final = {"quick": 0.15, "slow": 0.1}
-"""The share of a core for each lane of comparisons. After 9 s of CPU time, the quick lane rests for 51 s."""
+"""The share of a core for each lane of comparisons. For 9 s of CPU time, the quick lane rests for 51 s."""
+
+MAX_SAVED_REST: Final = HOUR
+"""A lane saves the share that it does not use, and starts with this much. So filling its store rarely causes a rest."""
 
 _RECORD_INTERVAL: Final = MINUTE
 _TIDY_INTERVAL: Final = 5 * MINUTE
@@ -148,9 +151,9 @@ class ExportProcess:
         return [*filter(None, [self._failures.problem(lane.task)]), *lane.problems()]
 
     def _comparison_lane(self, task: str, lane: ComparisonLane) -> Lane:
-        """Return a lane that rests after each step, unless its experiments may have a forgotten ID."""
+        """Return a lane that rests to stay within its share, unless its experiments may have a forgotten ID."""
         share = CPU_SHARES[lane.speed]
-        ready_at = self._began
+        ready_at = self._began - MAX_SAVED_REST
 
         def advance() -> bool:
             nonlocal ready_at
@@ -159,7 +162,8 @@ class ExportProcess:
                 return self._export.update_comparisons(lane, share)
             finally:
                 used = lane.cpu - cpu_before + (time.thread_time() - own_cpu_before_s) * SECOND
-                ready_at = began + round(used / share)
+                saved = min(max(began - ready_at, 0), MAX_SAVED_REST)  # a rest that a deletion has ended is not owed
+                ready_at = began + round(used / share) - saved
 
         return Lane(
             task,

@@ -52,7 +52,6 @@ class ComparisonFiles(NamedTuple):
     days: TimeSelection | None
     watermarks: Sequence[SeenWatermark]
     is_running: bool
-    has_filled_store: bool = False
     cpu: Duration = 0
 
 
@@ -105,8 +104,7 @@ class ComparisonTask:
         in_words = {"headline": headline(result), "explanation": summary(result)}
         [results] = _with_texts([metrics_table(result)], state=state, owner=history.contract.owner, **in_words)
         seen = _with_next_window_ends(watermarks, history, observed.planned_end)
-        has_filled_store = reader.flag.store is not None and reader.flag.store.is_new
-        return ComparisonFiles(paths, results, digest, days, seen, state not in _ENDED_STATES, has_filled_store)
+        return ComparisonFiles(paths, results, digest, days, seen, state not in _ENDED_STATES)
 
     def _write(self, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> Path:
         path = self.directory / f"{spec.name}-{self.experiment.file_key}.parquet"

@@ -16,7 +16,7 @@ from export.digests import digest_of
 from export.lake_state import LakeState
 from export.specs import OVER_TIME, RESULTS, SEGMENTS, UNIT_METRICS, UNITS
 from operations.readout_jobs.fingerprint import fingerprint_of, records_fingerprint
-from operations.readout_jobs.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs, choose_refresh
+from operations.readout_jobs.freshness import MAX_AGE, ReadoutInputs
 from operations.readout_jobs.inputs import COST_PER_ROW
 from readout.observe.metadata import FlagMetadata, MetadataReader
 from sinks.snapshot import LakeListing, LakeSnapshot
@@ -53,11 +53,6 @@ class ExportedExperiment(msgspec.Struct, frozen=True, kw_only=True):
     complete_through: Instant | None
     is_removed: bool = False
     """Whether its rows of `results` say that the flag file was removed."""
-    store_fills: int = 0
-    """How many comparisons in a row, up to this one, began without stored rows.
-
-    After one, the next should cost far less. After more, the store does not last, as when rows are deleted often.
-    """
 
 
 @dataclass(frozen=True)
@@ -125,17 +120,6 @@ class Experiment:
     def cost(self, exported: ExportedExperiment | None) -> Duration:
         """Return the CPU time of its last comparison, or else an estimate."""
         return exported.inputs.cost if exported else max(self.inputs.cost, self.snapshot.rows * COST_PER_ROW)
-
-    def may_wait(self, exported: ExportedExperiment) -> bool:
-        """Return whether a slow comparison is as recent as the responder keeps those of the pages."""
-        is_slow = exported.inputs.cost > MAX_QUICK_COST and exported.store_fills != 1
-        if not is_slow or exported.is_removed != self.is_removed:
-            return False
-        pages_are_newer = self.inputs.stored is not None and self.inputs.stored.at > exported.inputs.at
-        return (
-            not pages_are_newer
-            and choose_refresh(None, replace(self.inputs, stored=exported.inputs), "store") == "refresh"
-        )
 
 
 class ExperimentReader:

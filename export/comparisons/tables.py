@@ -26,7 +26,7 @@ from sinks.storage import location_of, open_storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
 
 Speed = Literal["quick", "slow", "any"]
-"""Which comparisons a lane computes. A lane for `any` speed also lets no slow comparison wait."""
+"""Which comparisons a lane computes."""
 
 
 @dataclass
@@ -43,7 +43,7 @@ class ComparisonLane:
     tried: set[str] = field(default_factory=set)
     """The experiments that the present round has computed, by the key of their files."""
     cpu: Duration = 0
-    """The CPU time of all its comparisons so far. A comparison that has failed counts with its duration."""
+    """The CPU time of all its comparisons so far. Failed ones, and slow ones on Dask, count with their duration."""
     erasure: str | None = None
     """The last `evidence forget` that it has seen; None while experiments from before that one wait for their turn."""
 
@@ -93,7 +93,7 @@ class ComparisonsExport:
             costs.keys() - tried - survey.current,
             key=lambda key: (_due_since(survey.exported.get(key)), costs[key], key),
         )
-        due = [key for key in untried if _is_due(key, survey, lane.speed, costs[key])]
+        due = [key for key in untried if lane.speed in {"any", _speed_of(costs[key])}]
 
         has_time = start_timer()  # only now, since a survey of many flags in a bucket may take longer than a step
         computed: dict[str, tuple[ExportedExperiment, ComparisonFiles]] = {}
@@ -106,8 +106,8 @@ class ComparisonsExport:
                 began = self._clock()
                 try:
                     with sharing_reads(reads):
-                        computed[key] = self._compute(lane, experiment, survey, Path(scratch))
-                    lane.cpu += computed[key][1].cpu
+                        record, files = computed[key] = self._compute(lane, experiment, survey, Path(scratch))
+                    lane.cpu += record.inputs.cost if lane.speed == "slow" else files.cpu
                 except EvidenceError as error:
                     lane.cpu += max(self._clock() - began, 0)
                     problem = f"{experiment.key} of {experiment.flag_key} keeps its earlier rows: {error}"
@@ -203,8 +203,6 @@ class ComparisonsExport:
         files = lane.compute(ComparisonTask(self._settings, experiment, to_datetime(began), scratch))
         duration = self._clock() - began
         cost = duration if self._settings.dask_scheduler else files.cpu
-        earlier = survey.exported.get(experiment.file_key)
-        earlier_fills = earlier.store_fills if earlier else 0
         exported = ExportedExperiment(
             flag_key=experiment.flag_key,
             experiment_key=experiment.key,
@@ -216,7 +214,6 @@ class ComparisonsExport:
             erasure=survey.state.erasure,
             complete_through=survey.state.complete_through,
             is_removed=experiment.is_removed,
-            store_fills=earlier_fills + 1 if files.has_filled_store else 0,
         )
         return exported, files
 
@@ -251,14 +248,8 @@ def _due_since(exported: ExportedExperiment | None) -> tuple[Instant, Instant]:
     return (exported.complete_through or 0, exported.inputs.at) if exported else (0, 0)
 
 
-def _is_due(key: str, survey: _Survey, speed: Speed, cost: Duration) -> bool:
-    """Return whether a lane computes an experiment that is not current."""
-    if speed == "any":
-        return True
-    exported = survey.exported.get(key)
-    is_sound = exported and exported.digest and exported.erasure == survey.state.erasure
-    may_wait = exported and is_sound and survey.experiments[key].may_wait(exported)
-    return speed == ("slow" if cost > MAX_QUICK_COST else "quick") and not may_wait
+def _speed_of(cost: Duration) -> Speed:
+    return "slow" if cost > MAX_QUICK_COST else "quick"
 
 
 def _confirm(records: Mapping[str, ExportedExperiment], survey: _Survey) -> Iterator[tuple[str, ExportedExperiment]]:

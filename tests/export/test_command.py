@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 from deltalake import DeltaTable
 
-from contracts.durations import DAY, HOUR, SECOND
+from contracts.durations import DAY, HOUR, MINUTE, SECOND
 from contracts.errors import ReadoutAborted
 from export import process as export_process
 from export.erasure import ERASURE_DEADLINE
@@ -260,17 +260,64 @@ def test_a_deletion_does_not_wait_for_the_next_round(play, tmp_path, monkeypatch
     assert exported.ask("SELECT count(*) FROM units") == [(2,)]
 
 
+class PacedLane:
+    """A lane of an export that the test steps itself. Its comparisons claim a CPU time."""
+
+    def __init__(self, play, folder, monkeypatch, speed):
+        self.exported = Exported(play, folder)
+        self.exported.export.open()
+        self._cpu = 0
+        monkeypatch.setattr(export_process, "_compute_in_child", lambda _children, task: task()._replace(cpu=self._cpu))
+        self.process = ExportProcess(self.exported.settings, self.exported.export, DAY)
+        if speed == "slow":
+            self.compare(31 * SECOND, self.process.lanes["quick"])
+        self._lane = self.process.lanes[speed]
+
+    def compare(self, cpu, lane):
+        self._cpu = cpu
+        play = self.exported.play
+        play.call(play.now, "cy_99", "control")
+        play.work(close=False)
+        assert lane.advance()
+
+    def step(self, cpu):
+        self.compare(cpu, self._lane)
+
+    def rest(self):
+        """Wait until the lane is ready, and return the whole minutes."""
+        minutes = 0
+        while self._lane.is_resting():
+            self.exported.clock.ahead += MINUTE
+            minutes += 1
+        return minutes
+
+
 @pytest.mark.nightly
-def test_comparisons_rest_to_stay_within_their_share_of_a_core(play, tmp_path, monkeypatch):
-    exported = Exported(play, tmp_path / "out")
-    with process_of(exported, monkeypatch, lambda _children, task: task()._replace(cpu=30 * SECOND)) as process:
-        lane = process.lanes["quick"]
-        until(lane.is_resting)
-        exported.clock.ahead += 4 * 30 * SECOND
-        assert lane.is_resting()
-        exported.clock.ahead += 4 * 30 * SECOND
-        assert not lane.is_resting()
+def test_filling_the_store_causes_no_rest_but_repeats_stay_within_their_share(play, tmp_path, monkeypatch):
+    lane = PacedLane(play, tmp_path / "out", monkeypatch, "slow")
+    rests = []
+    for cpu_s in (280, 50, 50, 50):
+        lane.step(cpu_s * SECOND)
+        rests.append(lane.rest())
+    assert rests == [0, 0, pytest.approx(4, abs=1), pytest.approx(9, abs=1)]
     assert sum(export_process.CPU_SHARES.values()) <= 1 / 4
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("speed", "minutes"), [("quick", 40), ("slow", 90)])
+def test_an_idle_lane_saves_at_most_an_hour_of_its_share(play, tmp_path, monkeypatch, speed, minutes):
+    lane = PacedLane(play, tmp_path / "out", monkeypatch, speed)
+    lane.exported.clock.ahead += DAY
+    lane.step(15 * MINUTE)
+    assert lane.rest() == pytest.approx(minutes, abs=2)
+
+
+@pytest.mark.nightly
+def test_rests_that_deletions_have_ended_do_not_add_up(play, tmp_path, monkeypatch):
+    lane = PacedLane(play, tmp_path / "out", monkeypatch, "slow")
+    for _ in range(3):
+        lane.step(10 * MINUTE)
+    assert lane.rest() == pytest.approx(100, abs=2)
 
 
 @pytest.mark.nightly

@@ -31,7 +31,6 @@ from tests.support.exported_tables import Exported, expire, forget
 from tests.support.pipeline.reports import worker_report
 from tests.support.readout.releases import COST, SOLVED, Play, at
 from tests.support.signals.example import SIGNAL
-from unit_metrics.tasks.store_directory import STORE_VARIABLE
 
 pytestmark = pytest.mark.slow
 
@@ -600,39 +599,19 @@ def test_a_failure_is_a_problem_during_its_retry_and_until_one_succeeds(exported
 
 
 @pytest.mark.nightly
-def test_a_slow_comparison_pauses_as_the_responders_do_but_not_after_a_deletion(exported):
+def test_a_slow_comparison_follows_each_new_record_and_deletion_in_its_own_lane(exported):
     lanes = Lanes(exported, MAX_QUICK_COST + 1)
-    assert [lanes.after_a_call(), lanes.after_a_call()] == [["quick"], []]
-    exported.clock.ahead += 10 * MAX_QUICK_COST
-    assert lanes.round() == ["slow"]
+    assert [lanes.after_a_call(), lanes.after_a_call(), lanes.round()] == [["quick"], ["slow"], []]
 
     forget(exported.play, "ada_77")
     assert lanes.round() == ["slow"]
 
 
 @pytest.mark.nightly
-def test_a_comparison_that_was_slow_because_it_filled_the_store_does_not_pause(exported, tmp_path, monkeypatch):
-    monkeypatch.setenv(STORE_VARIABLE, str(tmp_path / "store"))
-    exported.play.traffic(exported.play.now, exported.play.now + 0.1, 300)
-    exported.play.work()
-    lanes = Lanes(exported, MAX_QUICK_COST + 1)
-    assert [lanes.after_a_call(), lanes.after_a_call(), lanes.after_a_call()] == [["quick"], ["slow"], []]
-
-
-@pytest.mark.nightly
-def test_a_slow_comparison_pauses_if_the_store_is_empty_each_time(exported, tmp_path, monkeypatch):
-    monkeypatch.setenv(STORE_VARIABLE, str(tmp_path / "store"))
-    exported.play.traffic(exported.play.now, exported.play.now + 0.1, 300)
-    exported.play.work()
-    lanes = Lanes(exported, MAX_QUICK_COST + 1)
-
-    def without_the_store():
-        shutil.rmtree(tmp_path / "store", ignore_errors=True)
-        return lanes.after_a_call()
-
-    assert [without_the_store() for _ in range(3)] == [["quick"], ["slow"], []]
-    exported.clock.ahead += DAY
-    assert [without_the_store() for _ in range(2)] == [["slow"], []]
+def test_a_comparison_returns_to_the_quick_lane_once_its_store_is_filled(exported):
+    Lanes(exported, 10 * MAX_QUICK_COST).after_a_call()
+    lanes = Lanes(exported, MAX_QUICK_COST)
+    assert [lanes.after_a_call(), lanes.after_a_call()] == [["slow"], ["quick"]]
 
 
 @pytest.mark.nightly

@@ -31,7 +31,7 @@ from unit_metrics.entries.packed_columns import unpack
 from unit_metrics.entries.row_reader import RowReader
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.limits import DiskBudget
-from unit_metrics.tasks.store import ReadoutStore, scratch_directory
+from unit_metrics.tasks.store import ReadoutStore
 from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory, list_files, size_of
 from unit_metrics.views import read_experiment
 
@@ -528,16 +528,6 @@ def test_a_full_store_keeps_its_files_and_converts_only_the_rest(
     assert rounds[2] == rounds[3]
     converted_again, _ = rounds[3]
     assert converted_again / piece_count == pytest.approx(share_converted_again, rel=0.6)
-
-
-@pytest.mark.parametrize("has_space", [True, False])
-def test_a_store_is_new_only_if_it_has_kept_most_rows(tmp_path, has_space):
-    store = ReadoutStore(tmp_path, free_bytes=100_000 if has_space else 5_000)
-    with scratch_directory() as scratch:
-        for name, size in (("small.rows", 1_000), ("large.rows", 10_000)):
-            store.add_rows(name, [bytes(size)], scratch)
-    assert store.has("small.rows")
-    assert store.is_new == has_space
 
 
 def test_a_remembered_result_survives_later_damage(tmp_path):

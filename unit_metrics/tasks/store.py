@@ -56,17 +56,9 @@ class ReadoutStore:
         self._free_bytes = free_bytes
         self._used: dict[str, tuple[int, int]] = {}
         """The inode and the modification time of each file that was loaded or saved."""
-        self._added_row_bytes = 0
-        self._dropped_row_bytes = 0
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _no_store, ()
-
-    @property
-    def is_new(self) -> bool:
-        """Whether this readout has added most of the rows that it uses, so that the next readout will be faster."""
-        files = (file for file in list_files(self._folder) if file.has_rows and file.path.name in self._used)
-        return 2 * self._added_row_bytes > sum(file.size for file in files) + self._dropped_row_bytes
 
     def has(self, key: str) -> bool:
         return os.path.exists(self._folder / key)  # noqa: PTH110 - it never raises
@@ -96,12 +88,8 @@ class ReadoutStore:
         """Like `write_rows`, and then keep the file if it fits. Rows that do not fit are converted again next time."""
         loaded = self.write_rows(key, blocks, scratch)
         with suppress(OSError), self._lock:
-            size = (scratch / key).stat().st_size
-            if size <= self._free_bytes:
+            if (scratch / key).stat().st_size <= self._free_bytes:
                 self._move_in(scratch / key)
-                self._added_row_bytes += size
-            else:
-                self._dropped_row_bytes += size
         return loaded
 
     def write_rows(self, key: str, blocks: Iterable[object], scratch: Path) -> list[Any]:
