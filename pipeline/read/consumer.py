@@ -1,5 +1,9 @@
 """The worker's Kafka consumer: Faust manages the group, and each of its messages is a list of whole fetches.
 
+Faust's tables are not used. They store their state in a changelog topic, and no Kafka transaction includes a Parquet
+file, so facts could be missing or doubled after a crash. They also cost a Python call and a Kafka record per update,
+and a new owner must replay the changelog first.
+
 Faust spends about 100 µs on each message. With whole fetches as messages, a core reads 1,000,000 records/s instead of
 9,000. This module uses private members of Faust and aiokafka, and tests/pipeline/read/test_consumer.py fails when an
 upgrade moves one:
