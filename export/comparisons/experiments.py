@@ -16,7 +16,7 @@ from export.digests import digest_of
 from export.lake_state import LakeState
 from export.specs import OVER_TIME, RESULTS, SEGMENTS, UNIT_METRICS, UNITS
 from operations.readout_jobs.fingerprint import fingerprint_of, records_fingerprint
-from operations.readout_jobs.freshness import MAX_AGE, ReadoutInputs
+from operations.readout_jobs.freshness import MAX_AGE, ReadoutInputs, choose_refresh
 from operations.readout_jobs.inputs import COST_PER_ROW
 from readout.observe.metadata import FlagMetadata, MetadataReader
 from sinks.snapshot import LakeListing, LakeSnapshot
@@ -120,6 +120,13 @@ class Experiment:
     def cost(self, exported: ExportedExperiment | None) -> Duration:
         """Return the CPU time of its last comparison, or else an estimate."""
         return exported.inputs.cost if exported else max(self.inputs.cost, self.snapshot.rows * COST_PER_ROW)
+
+    def may_wait(self, exported: ExportedExperiment) -> bool:
+        """Return whether its last comparison is as recent as the responder keeps those of the pages."""
+        pages_are_newer = self.inputs.stored is not None and self.inputs.stored.at > exported.inputs.at
+        if pages_are_newer or exported.is_removed != self.is_removed:
+            return False
+        return choose_refresh(None, replace(self.inputs, stored=exported.inputs), "store") == "refresh"
 
 
 class ExperimentReader:

@@ -43,7 +43,7 @@ class ComparisonLane:
     tried: set[str] = field(default_factory=set)
     """The experiments that the present round has computed, by the key of their files."""
     cpu: Duration = 0
-    """The CPU time of all its comparisons so far. Failed ones, and slow ones on Dask, count with their duration."""
+    """The CPU time of all its comparisons so far. A comparison that has failed counts with its duration."""
     erasure: str | None = None
     """The last `evidence forget` that it has seen; None while experiments from before that one wait for their turn."""
 
@@ -94,6 +94,9 @@ class ComparisonsExport:
             key=lambda key: (_due_since(survey.exported.get(key)), costs[key], key),
         )
         due = [key for key in untried if lane.speed in {"any", _speed_of(costs[key])}]
+        if lane.speed == "slow" and self._settings.dask_scheduler:
+            # A cluster has no store, and the lane's rest does not limit its work. So each experiment pauses by itself.
+            due = [key for key in due if not _may_wait(key, survey)]
 
         has_time = start_timer()  # only now, since a survey of many flags in a bucket may take longer than a step
         computed: dict[str, tuple[ExportedExperiment, ComparisonFiles]] = {}
@@ -106,8 +109,8 @@ class ComparisonsExport:
                 began = self._clock()
                 try:
                     with sharing_reads(reads):
-                        record, files = computed[key] = self._compute(lane, experiment, survey, Path(scratch))
-                    lane.cpu += record.inputs.cost if lane.speed == "slow" else files.cpu
+                        computed[key] = self._compute(lane, experiment, survey, Path(scratch))
+                    lane.cpu += computed[key][1].cpu
                 except EvidenceError as error:
                     lane.cpu += max(self._clock() - began, 0)
                     problem = f"{experiment.key} of {experiment.flag_key} keeps its earlier rows: {error}"
@@ -250,6 +253,14 @@ def _due_since(exported: ExportedExperiment | None) -> tuple[Instant, Instant]:
 
 def _speed_of(cost: Duration) -> Speed:
     return "slow" if cost > MAX_QUICK_COST else "quick"
+
+
+def _may_wait(key: str, survey: _Survey) -> bool:
+    """Return whether an experiment's files are complete, have no forgotten ID, and are recent enough."""
+    exported = survey.exported.get(key)
+    if exported is None or not exported.digest or exported.erasure != survey.state.erasure:
+        return False
+    return survey.experiments[key].may_wait(exported)
 
 
 def _confirm(records: Mapping[str, ExportedExperiment], survey: _Survey) -> Iterator[tuple[str, ExportedExperiment]]:

@@ -4,6 +4,7 @@ import os
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -17,10 +18,11 @@ from export.comparisons.comparison_files import ComparisonTask
 from export.comparisons.experiments import ExperimentReader
 from export.comparisons.tables import ComparisonLane
 from export.destination.delta_table import DeltaFiles
-from export.export import PUBLISH_AFTER
+from export.export import PUBLISH_AFTER, TableExport
 from export.hours import backlog
 from export.lake_state import read_erasure
 from operations.readout_jobs.freshness import MAX_QUICK_COST
+from runtime.settings import Settings
 from signals.store import SignalStore
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractStore
@@ -546,17 +548,19 @@ def test_delta_keeps_a_replaced_file_for_running_queries_but_not_for_an_hour(exp
 
 
 class Lanes:
-    """A quick and a slow lane, whose comparisons claim to take `cost`."""
+    """A quick and a slow lane, whose comparisons run here, and claim to take `cost` of CPU time."""
 
-    def __init__(self, exported, cost):
+    def __init__(self, exported, cost, duration=0):
         self.exported = exported
+        self._duration = duration
         self.computed = []
         self.lanes = {speed: ComparisonLane(speed, self._computer(speed, cost)) for speed in ("quick", "slow")}
 
     def _computer(self, speed, cost):
         def compute(task):
             self.computed.append(speed)
-            return task()._replace(cpu=cost)
+            self.exported.clock.ahead += self._duration
+            return replace(task, settings=self.exported.settings)()._replace(cpu=cost)
 
         return compute
 
@@ -602,6 +606,21 @@ def test_a_failure_is_a_problem_during_its_retry_and_until_one_succeeds(exported
 def test_a_slow_comparison_follows_each_new_record_and_deletion_in_its_own_lane(exported):
     lanes = Lanes(exported, MAX_QUICK_COST + 1)
     assert [lanes.after_a_call(), lanes.after_a_call(), lanes.round()] == [["quick"], ["slow"], []]
+
+    forget(exported.play, "ada_77")
+    assert lanes.round() == ["slow"]
+
+
+@pytest.mark.nightly
+def test_on_dask_a_slow_comparison_pauses_by_itself_and_uses_none_of_the_lanes_share(exported):
+    duration = MAX_QUICK_COST + 1
+    on_dask = Settings(lake=str(exported.play.root), dask_scheduler="tcp://scheduler.invalid:8786")
+    exported.export = TableExport(on_dask, str(exported.folder), exported.format, exported.clock)
+    lanes = Lanes(exported, SECOND, duration)
+    assert [lanes.after_a_call(), lanes.after_a_call()] == [["quick"], []]
+    exported.clock.ahead += 10 * duration
+    assert lanes.round() == ["slow"]
+    assert lanes.lanes["slow"].cpu == SECOND
 
     forget(exported.play, "ada_77")
     assert lanes.round() == ["slow"]
