@@ -1,4 +1,4 @@
-"""Workers wait while a broker is unavailable; no checkpoint passes an unacknowledged dead letter."""
+"""Workers wait while a broker or the lake is unavailable; no checkpoint passes an unacknowledged dead letter."""
 
 import signal
 import time
@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.deployment.deployment import Deployment, exposure, pair
 from tests.support.kafka.brokers import ApacheKafka
+from tests.support.lake.faulty_store import faulty_store
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.nightly
@@ -36,3 +37,16 @@ def test_a_worker_survives_a_broker_outage(own_apache: ApacheKafka, deploy: Call
     deployment.with_new_group().read_to_end("--close-windows")
     assert deployment.places_with_fate() == deployment.places()
     assert [letter.reason for letter in deployment.letters()] == ["schema_violation"]
+
+
+@pytest.mark.parametrize(("failures", "exit_code"), [(1, 0), (2, 3)])
+def test_the_last_checkpoint_has_two_attempts(apache, deploy, s3, bucket_lake, monkeypatch, failures, exit_code):
+    deployment = deploy(apache.bootstrap, lake=bucket_lake, checkpoint_interval="1h")
+    deployment.publish(pair("u1", 0))
+    refusals = iter([True] * failures)
+    with faulty_store(s3) as store:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", store.endpoint)
+        store.denies = lambda method, path: method == "PUT" and "p00000/000000000001" in path and next(refusals, False)
+        ended = deployment.evidence("worker", "--stop-at-end")
+        assert ended.returncode == exit_code, ended.stderr
+        assert deployment.passed() == (0 if exit_code else 2)
