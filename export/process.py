@@ -38,7 +38,7 @@ CPU_SHARES: Final = {"quick": 0.15, "slow": 0.1}
 """The share of a core for each lane of comparisons. For 9 s of CPU time, the quick lane rests for 51 s."""
 
 MAX_SAVED_REST: Final = HOUR
-"""A lane saves the share that it does not use, and starts with this much. So filling its store rarely causes a rest."""
+"""A lane saves the share that it does not use, and starts with this much, which pays for filling its store."""
 
 _RECORD_INTERVAL: Final = MINUTE
 _TIDY_INTERVAL: Final = 5 * MINUTE
