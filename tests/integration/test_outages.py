@@ -40,7 +40,7 @@ def test_a_worker_survives_a_broker_outage(own_apache: ApacheKafka, deploy: Call
 
 
 @pytest.mark.parametrize(("failures", "exit_code"), [(1, 0), (2, 3)])
-def test_the_last_checkpoint_has_two_attempts(apache, deploy, s3, bucket_lake, monkeypatch, failures, exit_code):
+def test_the_last_checkpoint_has_two_attempts(apache, deploy, s3, bucket_lake, monkeypatch, *, failures, exit_code):
     deployment = deploy(apache.bootstrap, lake=bucket_lake, checkpoint_interval="1h")
     deployment.publish(pair("u1", 0))
     refusals = iter([True] * failures)
