@@ -111,7 +111,7 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 	$(BIN)/python -m benchmarks.speed.fourth_week 7 --partitions 1
 	$(BIN)/python -m benchmarks.speed.export --minutes 15
 	$(BIN)/python -m benchmarks.speed.export --minutes 15 --hours 648 --partitions 3
-	$(BIN)/python -m benchmarks.speed.export 200 --minutes 15
+	$(BIN)/python -m benchmarks.speed.export 200 --hours 27 --minutes 60
 	$(BIN)/python -m benchmarks.speed.export 2 --hours 27 --minutes 5
 	$(BIN)/python -m benchmarks.speed.export 2 --hours 27 --minutes 5 --flags 50
 	$(BIN)/python -m benchmarks.speed.export 1 --bucket --minutes 10

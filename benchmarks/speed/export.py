@@ -105,8 +105,9 @@ def _measure(
         programs.start("evidence_pipeline", *command, "--every", "5m")
         first.go_on(60 * min(_WARM_UP_MINUTES, minutes), *others)
         # The traffic during the first export is a backlog. Its age would count as the running export's delay.
-        while not minio and minutes > _WARM_UP_MINUTES and newest_event(place) < started:
-            first.go_on(_SAMPLE_S, *others)
+        if not minio and minutes > _WARM_UP_MINUTES:
+            while min(newest_event(place), _results_complete_through(place)) < started:
+                first.go_on(_SAMPLE_S, *others)
 
         before = _count_requests(minio) if minio else 0
         yield from _watch(programs, visits, minutes)
