@@ -11,6 +11,7 @@ This module uses private members of aiokafka. tests/runtime/kafka/test_failover.
 """
 
 import asyncio
+import sys
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, Final
@@ -72,6 +73,10 @@ class _StoppableConsumer(AIOKafkaConsumer):  # type: ignore[misc]
             task = asyncio.current_task()
             if task and task.cancelling():  # the caller itself was cancelled
                 raise
+
+    def __del__(self) -> None:
+        if not sys.is_finalizing():  # a background thread may still read when the process exits, which is no leak
+            super().__del__()
 
 
 def failover_consumer(**options: object) -> AIOKafkaConsumer:

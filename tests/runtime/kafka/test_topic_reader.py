@@ -1,5 +1,7 @@
 """Reading topics outside of the worker."""
 
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -78,6 +80,21 @@ def test_a_reader_that_stays_connected_reads_any_span_next(settings: Settings) -
         assert [record.offset for record in _read(reader, {partition: OffsetSpan(first, end)})] == [*range(first, end)]
 
     assert next(_read(reader, {partition: OffsetSpan(2, 10)})).offset == 2  # stopping early closes the connections
+
+
+def test_a_read_that_ends_while_its_process_exits_logs_no_error(settings: Settings) -> None:
+    program = f"""if True:
+        import atexit
+
+        atexit.register(lambda: print(len([*reader.read(spans)])))  # runs after the reader's own handler
+        from runtime.kafka.topic_reader import KafkaReader, OffsetSpan
+        from runtime.settings import Settings
+
+        reader = KafkaReader(Settings(bootstrap_servers={settings.bootstrap_servers!r}), stays_connected=True)
+        spans = {{({settings.exposures_topic!r}, 0): OffsetSpan(0, 1)}}
+    """
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert (ended.stdout, ended.stderr) == ("1\n", "")
 
 
 def test_a_partition_without_records_ends_at_once(settings: Settings) -> None:
