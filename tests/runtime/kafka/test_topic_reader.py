@@ -82,16 +82,18 @@ def test_a_reader_that_stays_connected_reads_any_span_next(settings: Settings) -
     assert next(_read(reader, {partition: OffsetSpan(2, 10)})).offset == 2  # stopping early closes the connections
 
 
-def test_a_read_that_ends_while_its_process_exits_logs_no_error(settings: Settings) -> None:
+def test_a_process_that_exits_during_a_read_logs_no_error(settings: Settings) -> None:
     program = f"""if True:
-        import atexit
-
-        atexit.register(lambda: print(len([*reader.read(spans)])))  # runs after the reader's own handler
+        import logging
         from runtime.kafka.topic_reader import KafkaReader, OffsetSpan
         from runtime.settings import Settings
 
+        logging.basicConfig()
         reader = KafkaReader(Settings(bootstrap_servers={settings.bootstrap_servers!r}), stays_connected=True)
-        spans = {{({settings.exposures_topic!r}, 0): OffsetSpan(0, 1)}}
+        cycle = [reader.read({{({settings.exposures_topic!r}, 0): OffsetSpan(1, 10)}})]
+        print(next(cycle[0])[2][0].offset)
+        cycle.append(cycle)
+        del cycle  # the last garbage collection finds the read
     """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert (ended.stdout, ended.stderr) == ("1\n", "")
