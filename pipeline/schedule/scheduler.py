@@ -120,7 +120,8 @@ class CheckpointScheduler:
         """Wait for running work, then make a last checkpoint of each partition that needs one.
 
         A worker that closes windows now has reached the end of its input. It also applies retention, since it may be a
-        nightly job that never runs long enough for a chore. If the storage fails now, it is tried only once more.
+        nightly job that never runs long enough for a chore. If the storage fails now, running work is not tried
+        again, and a last checkpoint gets a second attempt.
         """
         self._stopping = True
         await asyncio.gather(*self._tasks)
@@ -284,14 +285,14 @@ class CheckpointScheduler:
 
     async def _write_checkpoint(self, owned: OwnedPartition, unsaved: PartitionBuffer, closes: CloseMode) -> Manifest:
         """Write the checkpoint, and retry while the storage is unavailable."""
-        is_last_attempt = False
+        has_spare_attempt = self._stopping  # running work gets none, since its attempts in an outage would delay a stop
         while True:
             try:
                 manifest = await self._attempt_checkpoint(owned.base, unsaved, closes)
             except StorageUnavailable as error:
-                if is_last_attempt:
+                if self._stopping and not has_spare_attempt:
                     raise
-                is_last_attempt = self._stopping
+                has_spare_attempt = False
                 owned.checkpoint_error = str(error)
                 self.metrics.count("evidence_storage_failures_total")
                 number = owned.partition.number
