@@ -260,6 +260,18 @@ def test_a_deletion_does_not_wait_for_the_next_round(play, tmp_path, monkeypatch
     assert exported.ask("SELECT count(*) FROM units") == [(2,)]
 
 
+@pytest.mark.nightly
+def test_a_running_export_rests_after_a_comparison_beyond_its_savings(play, tmp_path, monkeypatch):
+    exported = Exported(play, tmp_path / "out")
+    with process_of(exported, monkeypatch, lambda _children, task: task()._replace(cpu=15 * MINUTE)) as process:
+        lane = process.lanes["quick"]
+        until(lane.is_resting)
+        exported.clock.ahead += 38 * MINUTE
+        assert lane.is_resting()
+        exported.clock.ahead += 4 * MINUTE
+        assert not lane.is_resting()
+
+
 class PacedLane:
     """A lane of an export that the test steps itself. Its comparisons claim a CPU time."""
 

@@ -50,3 +50,17 @@ def test_the_last_checkpoint_has_two_attempts(apache, deploy, s3, bucket_lake, m
         ended = deployment.evidence("worker", "--stop-at-end")
         assert ended.returncode == exit_code, ended.stderr
         assert deployment.passed() == (0 if exit_code else 2)
+
+
+def test_a_checkpoint_that_keeps_failing_does_not_delay_a_stop(apache, deploy, s3, bucket_lake, monkeypatch):
+    deployment = deploy(apache.bootstrap, lake=bucket_lake)
+    deployment.publish(pair("u1", 0))
+    with faulty_store(s3) as store:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", store.endpoint)
+        store.denies = lambda method, path: method == "PUT" and "p00000/000000000001" in path
+        with deployment.worker() as worker:
+            worker.wait_for("trying again")
+            worker.process.send_signal(signal.SIGTERM)
+            assert worker.wait() == 3, worker.output()
+    _, after_the_stop = worker.output().split("stopping: a last checkpoint")
+    assert "trying again" not in after_the_stop
