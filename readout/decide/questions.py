@@ -103,4 +103,5 @@ def _sentences(assessment: CandidateAssessment, verdict: MetricVerdict) -> Itera
 def _describe_change(assessment: CandidateAssessment, result: SecondResult) -> str:
     verdict = MetricVerdict(result.comparison.finding, "interval", result.comparison)
     row = effect_row(result.metric, assessment.names.candidate, verdict)
-    return f"{plain(row.name)} ({change(row)}{', inconclusive' if verdict.name == 'open' else ''})"
+    figure = "no estimate" if row.effect is None else change(row)
+    return f"{plain(row.name)} ({figure}{', inconclusive' if verdict.name == 'open' else ''})"

@@ -225,7 +225,9 @@ def test_no_verdict_date_is_forecast_if_more_units_cannot_help():
 def test_a_win_that_depends_on_an_undeclared_split_stays_open():
     without_units = {"undeclared_split": [ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE)]}
     observed = with_metric(in_state("ab", BETTER), "solved", second_readings=without_units)
-    assert row(readout(observed)).verdict == "open"
+    result = readout(observed)
+    assert row(result).verdict == "open"
+    assert "the result is different: solved (no estimate, inconclusive)." in result.reasons[0].text
 
 
 def test_a_metric_whose_source_is_unusable_has_no_figures():
