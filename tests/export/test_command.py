@@ -3,6 +3,7 @@
 import json
 import signal
 import threading
+import time
 import urllib.request
 from contextlib import contextmanager
 
@@ -263,13 +264,26 @@ def test_a_deletion_does_not_wait_for_the_next_round(play, tmp_path, monkeypatch
 @pytest.mark.nightly
 def test_a_running_export_rests_after_a_comparison_beyond_its_savings(play, tmp_path, monkeypatch):
     exported = Exported(play, tmp_path / "out")
-    with process_of(exported, monkeypatch, lambda _children, task: task()._replace(cpu=15 * MINUTE)) as process:
+    monkeypatch.setattr("export.comparisons.tables.MAX_QUICK_COST", DAY)  # so that one lane has both comparisons
+    began_at = []
+
+    def compute(_children, task):
+        began_at.append(exported.clock.ahead)
+        return task()._replace(cpu=15 * MINUTE)
+
+    def has_compared_again():
+        exported.clock.ahead += MINUTE if lane.is_resting() else 0
+        lane.wake.set()
+        time.sleep(0.1)  # a lane that did not rest would begin meanwhile
+        return len(began_at) > 1
+
+    with process_of(exported, monkeypatch, compute) as process:
         lane = process.lanes["quick"]
         until(lane.is_resting)
-        exported.clock.ahead += 38 * MINUTE
-        assert lane.is_resting()
-        exported.clock.ahead += 4 * MINUTE
-        assert not lane.is_resting()
+        play.call(play.now, "dee_11", "control")
+        play.work()
+        until(has_compared_again)
+    assert began_at[1] / MINUTE == pytest.approx(41, abs=1.5)
 
 
 class PacedLane:
