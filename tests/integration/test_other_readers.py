@@ -20,10 +20,6 @@ def test_a_share_group_is_found_also_after_its_members_have_left(own_apache, tmp
     settings = Deployment.make(own_apache.bootstrap, tmp_path).settings
     topics = topic_offsets(settings)
     broker = "--bootstrap-server", own_apache.bootstrap
-    upgrade = own_apache.tool(
-        "org.apache.kafka.tools.FeatureCommand", *broker, "upgrade", "--feature", "share.version=1"
-    )
-    assert upgrade.returncode == 0, upgrade.stderr
     assert other_readers(settings, topics) == ({}, "")
 
     found = {settings.outcomes_topic: ["billing"]}, ""

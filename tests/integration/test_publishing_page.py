@@ -93,9 +93,21 @@ def test_the_python_examples_can_publish_more_events_than_the_queue_holds(embedd
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("name", ["Publish.java", pytest.param("publish.js", marks=FETCHES)])
-def test_the_examples_in_other_languages_publish_an_event(name: str, embedded: str, tmp_path: Path) -> None:
-    assert_publishes(name, embedded, tmp_path)
+@FETCHES
+def test_the_example_in_javascript_publishes_an_event(embedded: str, tmp_path: Path) -> None:
+    assert_publishes("publish.js", embedded, tmp_path)
+
+
+@pytest.mark.nightly
+def test_the_example_in_java_publishes_an_event(apache: ApacheKafka, tmp_path: Path) -> None:
+    assert_publishes("Publish.java", apache.bootstrap, tmp_path)
+
+
+@pytest.mark.nightly
+def test_java_reaches_the_embedded_broker_with_the_setting_that_the_page_names(embedded: str, tmp_path: Path) -> None:
+    [(name, value)] = re.findall(r"Java's client \S+ needs `(\S+)=(\w+)`", (ROOT / "docs/publishing.md").read_text())
+    program = example("Publish.java").replace('"bootstrap.servers"', f'"{name}", "{value}", "bootstrap.servers"')
+    assert_publishes("Publish.java", embedded, tmp_path, program)
 
 
 @pytest.mark.nightly
@@ -133,7 +145,7 @@ def test_the_program_in_go_gives_the_fact_that_the_page_shows(tmp_path: Path, mo
             process.wait(60)
 
 
-def assert_publishes(name: str, bootstrap: str, directory: Path) -> None:
+def assert_publishes(name: str, bootstrap: str, directory: Path, edited: str = "") -> None:
     """Run the example as a user would, and read its event."""
     file, commands = PROGRAMS[name]
     if shutil.which(commands[-1].split()[0]) is None:
@@ -143,7 +155,7 @@ def assert_publishes(name: str, bootstrap: str, directory: Path) -> None:
         jars = kafka_jars()  # Java's client is among them
     except BrokerMissing as absent:
         pytest.skip(str(absent))
-    topic, [program] = made_for_a_topic(bootstrap, example(name))
+    topic, [program] = made_for_a_topic(bootstrap, edited or example(name))
     (directory / file).write_text(program)
     for command in commands:
         arguments = command.replace("JARS", str(jars)).split()
