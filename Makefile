@@ -151,7 +151,7 @@ bench-small: venv ## check in a few minutes that the main benchmarks still run; 
 	$(BIN)/python -m benchmarks.speed.bad_deploy --records 5000
 	$(BIN)/python -m benchmarks.speed.readout_size 300-users
 	$(BIN)/python -m benchmarks.speed.repeated_readouts returning-users --scale 0.02 --rounds 1
-	$(BIN)/python -m benchmarks.speed.flag_age --weeks 2 --users 200 --minutes 0
+	$(BIN)/python -m benchmarks.speed.flag_age --weeks 2 --users 200 --minutes 0.6
 
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
 	$(BIN)/python -m tests.support.kafka.brokers run

@@ -50,7 +50,8 @@ def main() -> None:
             flag.play(weeks, releases=1 if options.finished else weeks)
 
             print(f"after {weeks} weeks", flush=True)
-            measure_live(flag, options.minutes)
+            if options.minutes:
+                measure_live(flag, options.minutes)
             measure_commands(flag, everyday_commands(flag))
             measure_all_days(flag)
             measure_bucket(flag)
