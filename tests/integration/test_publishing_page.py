@@ -105,7 +105,7 @@ def test_the_example_in_java_publishes_an_event(apache: ApacheKafka, tmp_path: P
 
 @pytest.mark.nightly
 def test_java_reaches_the_embedded_broker_with_the_setting_that_the_page_names(embedded: str, tmp_path: Path) -> None:
-    [(name, value)] = re.findall(r"Java's client \S+ needs `(\S+)=(\w+)`", (ROOT / "docs/publishing.md").read_text())
+    [(name, value)] = re.findall(r"Java's client \S+ needs `(\S+)=(\w+)`", docs("publishing"))
     program = example("Publish.java").replace('"bootstrap.servers"', f'"{name}", "{value}", "bootstrap.servers"')
     assert_publishes("Publish.java", embedded, tmp_path, program)
 
