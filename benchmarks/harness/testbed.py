@@ -80,6 +80,15 @@ class Run:
         """Start a worker with instruments."""
         self.start("benchmarks.harness.watched", str(self.readings(len(self.processes))), *options)
 
+    def terminate(self) -> None:
+        """Send SIGTERM to each program that has not ended. If one has not started yet, wait until it has."""
+        for process in self.processes:
+            while process.poll() is None:
+                if child := child_of(process.pid):
+                    os.kill(child, signal.SIGTERM)
+                    break
+                time.sleep(0.01)
+
     def wait(self, exit_codes: Collection[int] = (0,)) -> list[Usage]:
         """Wait until all programs have ended. Raises RuntimeError, with the end of its log, if one has failed."""
         usages = []

@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 from urllib.request import urlopen
 
-from benchmarks.harness.testbed import Usage, child_of, run_evidence, running, start_testbed
+from benchmarks.harness.testbed import Usage, run_evidence, running, start_testbed
 from benchmarks.workloads.weekly_releases import FLAG, AgingFlag
 from contracts.wire.columns import KINDS
 from sinks.storage import open_storage, parallel_map
@@ -50,8 +50,7 @@ def main() -> None:
             flag.play(weeks, releases=1 if options.finished else weeks)
 
             print(f"after {weeks} weeks", flush=True)
-            if options.minutes:
-                measure_live(flag, options.minutes)
+            measure_live(flag, options.minutes)
             measure_commands(flag, everyday_commands(flag))
             measure_all_days(flag)
             measure_bucket(flag)
@@ -113,9 +112,8 @@ def measure_live(flag: AgingFlag, minutes: float) -> None:
             if second % 60 == 30:
                 urlopen(f"http://127.0.0.1:{port}/{FLAG}", timeout=120).close()
 
-        for child in filter(None, (child_of(process.pid) for process in programs.processes)):
-            os.kill(child, signal.SIGTERM)
-        for arguments, usage in zip(commands, programs.wait(), strict=True):
+        programs.terminate()
+        for arguments, usage in zip(commands, programs.wait(exit_codes=(0, -signal.SIGTERM)), strict=True):
             _print_usage(f"live {arguments[0]}", usage)
 
 

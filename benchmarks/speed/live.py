@@ -8,9 +8,7 @@ python -m benchmarks.speed.live [RATE ...] [--minutes 2] [--partitions 12] [--mi
 """
 
 import argparse
-import os
 import random
-import signal
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -114,7 +112,7 @@ def _measure(testbed: Testbed, rate: int, options: argparse.Namespace) -> bool:
         delay = _time_signal(service)
 
         service.producer.flush(30)
-        os.kill(child_of(worker.processes[0].pid), signal.SIGTERM)
+        worker.terminate()
         [usage] = worker.wait()
         audit = run(worker.settings, "verify", timeout_s=_AUDIT_S)
 

@@ -8,8 +8,6 @@ something grows or a fact is wrong. The plots go to build/soak.png.
 """
 
 import argparse
-import os
-import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -130,8 +128,7 @@ def _soak(testbed: Testbed, stream: Stream, hours: float, seconds: float) -> tup
             made["lag_s"] = (published - made["passed"]) / stream.count * seconds
             samples.append(made)
         publishing.result()
-        for process in run.processes:
-            os.kill(child_of(process.pid) or 0, signal.SIGTERM)
+        run.terminate()
         for number, usage in enumerate(run.wait(), 1):
             print(f"worker {number}: {usage}", file=sys.stderr)
         for _ in testbed.write_files("soak", stream.messages(0)):

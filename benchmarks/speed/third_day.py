@@ -8,7 +8,6 @@ python -m benchmarks.speed.third_day [RATE] [--partitions 12] [--hours 50] [--mi
 """
 
 import argparse
-import os
 import random
 import re
 import signal
@@ -214,8 +213,7 @@ def _measure_live(settings: Mapping[str, str], visits: Visits, minutes: float) -
         ours = cpu_seconds(worker) - before[0]
         theirs = cpu_seconds(validator) - before[1]
 
-        os.kill(validator, signal.SIGTERM)
-        os.kill(worker, signal.SIGTERM)
+        programs.terminate()
         usage, _ = programs.wait(exit_codes=(0, -signal.SIGTERM))
         log = programs.log()
 

@@ -3,12 +3,13 @@
 import importlib
 import os
 import pkgutil
+import signal
 from pathlib import Path
 
 import pytest
 
 import benchmarks
-from benchmarks.harness.testbed import child_of, cpu_seconds, resident_bytes
+from benchmarks.harness.testbed import child_of, cpu_seconds, resident_bytes, running
 from benchmarks.harness.watched import readings
 from benchmarks.speed.soak import MEASURES, Measure, judge, plot
 
@@ -35,6 +36,13 @@ def test_cpu_time_and_memory_of_a_process_are_read() -> None:
     assert cpu_seconds(os.getpid()) > 0
     assert resident_bytes(os.getpid()) > 10_000_000
     assert child_of(1) != os.getpid()
+
+
+def test_a_program_that_has_not_started_yet_is_terminated() -> None:
+    with running({}) as programs:
+        programs.start("timeit", "import time; time.sleep(5)")
+        programs.terminate()
+        assert len(programs.wait(exit_codes=[-signal.SIGTERM])) == 1
 
 
 @pytest.mark.nightly
