@@ -5,6 +5,7 @@ so the join counts each event once. Times are in µs, unless their name ends in 
 """
 
 import logging
+import math
 import sys
 import threading
 import time
@@ -134,7 +135,7 @@ class Relay:
         self._invalid_since = 0
         self._is_assigned = False
         self._committed_at = self._clock.mono()
-        self._stopped_at_s: float | None = None
+        self._give_up_at_s = math.inf
         self._outage_since_s: float | None = None
         self._logged: set[str] = set()
         session_ms = settings.session_timeout // 1000
@@ -153,7 +154,7 @@ class Relay:
             try:
                 self._subscribe()
                 due_s = time.monotonic() + COMMIT_INTERVAL_S
-                while not self._stop.is_set() and not self._is_done():
+                while not self._is_stopping() and not self._is_done():
                     self._relay_batch(self._consumer.consume(BATCH, WAIT_S))
                     if time.monotonic() >= due_s:
                         self._commit()
@@ -246,12 +247,15 @@ class Relay:
             self.publisher.note(Skipped(topic, number, first, self._clock.now() // 1000, lost))
 
     def _leave_partitions(self) -> None:
-        """Commit the offsets for the last time, and note them for the lake."""
+        """Commit the offsets for the last time, and note them for the lake. A failure of either is only logged."""
         self._commit()
         for (topic, number), partition in self.partitions.items():
             through = partition.relayed_through if topic in self.sources else None
             self.publisher.note(Stopped(SourcePosition(topic, number, partition.next_offset, through)))
-        self.publisher.flush()
+        try:
+            self.publisher.flush()
+        except KafkaUnavailable:
+            log.warning("cannot note the last offsets, since no broker answers; all events have been published")
 
     def _warn_once(self, text: str) -> None:
         if text not in self._logged:
@@ -461,8 +465,12 @@ class Relay:
             return False
         return all(partition.next_offset >= partition.stop_offset for partition in self.partitions.values())
 
+    def _is_stopping(self) -> bool:
+        """Return whether the relay has been asked to stop. The first such answer starts the time for giving up."""
+        if is_asked := self._stop.is_set():
+            self._give_up_at_s = min(self._give_up_at_s, time.monotonic() + TIMEOUT_S)
+        return is_asked
+
     def _should_give_up(self) -> bool:
         """Return whether to stop waiting for the brokers, which is `TIMEOUT_S` after the request to stop."""
-        if self._stop.is_set() and self._stopped_at_s is None:
-            self._stopped_at_s = time.monotonic()
-        return self._stopped_at_s is not None and time.monotonic() - self._stopped_at_s > TIMEOUT_S
+        return self._is_stopping() and time.monotonic() > self._give_up_at_s

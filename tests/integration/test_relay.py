@@ -3,14 +3,16 @@
 import json
 import threading
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from types import NoneType
 
 import pytest
 import yaml
 from confluent_kafka import ConsumerGroupState, Producer
 from confluent_kafka.admin import NewPartitions, NewTopic
 
-from contracts.errors import RegistryUnavailable, WrongLake
+from contracts.errors import KafkaUnavailable, RegistryUnavailable, WrongLake
 from contracts.times import format_time, parse_time, to_datetime
 from contracts.wire.partitioners import murmur2_partition
 from operations.relay import metrics as metrics_module
@@ -28,7 +30,7 @@ from runtime.kafka.topics import await_brokers, offsets_of
 from tests.support.commands import environment, running
 from tests.support.deployment.kubernetes import assert_valid
 from tests.support.kafka.brokers import reserved_port
-from tests.support.kafka.movable_broker import FETCH, MovableBroker
+from tests.support.kafka.movable_broker import FETCH, PRODUCE, MovableBroker
 from tests.support.pages import ROOT, Terminal, blocks, docs, exchanges, rehearse
 from tests.support.relay.deployment import CALLS, call
 from tests.support.relay.records import PROMPT, avro, ticket, ticket_schema
@@ -78,6 +80,24 @@ def test_a_relay_stops_while_it_is_being_given_partitions(relayed, monkeypatch):
     monkeypatch.setattr(stop, "is_set", stop_once_joined)
     relay.run()
     assert relayed.relay_to_end()[topic].records == 1
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("has_waiting_events", [False, True])
+def test_a_stop_during_an_outage_fails_only_if_events_wait(apache, relayed, monkeypatch, has_waiting_events):
+    monkeypatch.setattr(relay_module, "TIMEOUT_S", 1)
+    topic = relayed.source("calls", CALLS, partitions=1)
+    relayed.publish(topic, [call(0)] * has_waiting_events)
+    stop = threading.Event()
+    with closing(MovableBroker(apache)) as broker, ThreadPoolExecutor() as threads:
+        broker.dropped_requests.add(PRODUCE)
+        relay = Relay(relayed.settings.model_copy(update={"bootstrap_servers": broker.bootstrap}), stop)
+        run = threads.submit(relay.run)
+        try:
+            until(lambda: relay.partitions and relay.publisher.tally(topic).records == has_waiting_events, 30)
+        finally:
+            stop.set()
+        assert isinstance(run.exception(), KafkaUnavailable if has_waiting_events else NoneType)
 
 
 def test_a_fully_relayed_partition_without_events_does_not_delay_windows(relayed):
