@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -85,7 +85,8 @@ class Run:
         for process in self.processes:
             while process.poll() is None:
                 if child := child_of(process.pid):
-                    os.kill(child, signal.SIGTERM)
+                    with suppress(ProcessLookupError):
+                        os.kill(child, signal.SIGTERM)
                     break
                 time.sleep(0.01)
 

@@ -8,7 +8,6 @@ import argparse
 import os
 import re
 import shutil
-import signal
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -113,7 +112,7 @@ def measure_live(flag: AgingFlag, minutes: float) -> None:
                 urlopen(f"http://127.0.0.1:{port}/{FLAG}", timeout=120).close()
 
         programs.terminate()
-        for arguments, usage in zip(commands, programs.wait(exit_codes=(0, -signal.SIGTERM)), strict=True):
+        for arguments, usage in zip(commands, programs.wait(), strict=True):
             _print_usage(f"live {arguments[0]}", usage)
 
 
