@@ -70,7 +70,7 @@ class RelayPublisher:
         self._give_up = give_up
         self._refusal: str | None = None
         _create_letter_topic(admin, self._letter_topic)
-        configuration = {
+        self._configuration = {
             **settings.librdkafka(),
             **RELIABLE_PRODUCER_OPTIONS,
             "client.id": "evidence-relay",
@@ -79,10 +79,8 @@ class RelayPublisher:
             "message.timeout.ms": 0,
             "queue.buffering.max.kbytes": 32 * 1024,
             "delivery.report.only.error": True,
-            "on_delivery": self._note_refusal,
         }
-        self._producer = Producer(configuration, logger=CLIENT_LOG)
-        self._producer.poll(0)  # fetches the token of OAUTHBEARER
+        self._producer = self._connect({"on_delivery": self._note_refusal})
 
     def tally(self, topic: str) -> TopicTally:
         """Return the counters of a source topic, and create them on first use."""
@@ -167,6 +165,26 @@ class RelayPublisher:
         """Queue a note for the lake."""
         self._produce([(self._letter_topic, encode_event(note), NOTE_KEY, None)])
 
+    def try_to_note(self, notes: Iterable[RelayNote]) -> None:
+        """Publish notes for the lake within `TIMEOUT_S`, or log why that has failed.
+
+        They have a producer of their own, so that one that is stuck or refused holds up no event.
+        """
+        errors: list[Code] = []
+        options = {
+            "on_delivery": lambda error, _: errors.append(error),
+            "message.timeout.ms": round(TIMEOUT_S * 1000),
+            "enable.idempotence": False,  # it takes time to start, and a repeated note changes nothing
+        }
+        producer = self._connect(options)
+        for note in notes:
+            producer.produce(self._letter_topic, encode_event(note), NOTE_KEY)
+        while producer.flush(POLL_S) and not self._give_up():
+            pass
+        _disconnect(producer)
+        if errors:
+            log.warning("cannot write a note to %s: %s; no event is affected", self._letter_topic, errors[0].str())
+
     def flush(self) -> None:
         """Wait until brokers have everything. Raises KafkaError if they refuse a record, or on giving up."""
         polls = 0
@@ -177,9 +195,12 @@ class RelayPublisher:
 
     def close(self) -> None:
         """Discard the records that are still queued, and disconnect. Call `flush` first to deliver them."""
-        self._producer.purge()
-        self._producer.flush(1)
-        self._producer.close()
+        _disconnect(self._producer)
+
+    def _connect(self, options: dict[str, Any]) -> Producer:
+        producer = Producer(self._configuration | options, logger=CLIENT_LOG)
+        producer.poll(0)  # fetches the token of OAUTHBEARER
+        return producer
 
     def _produce(self, outgoing: Iterable[_Outgoing]) -> None:
         """Queue Kafka records. If the producer's queue is full, wait until it is empty, and try again."""
@@ -209,6 +230,12 @@ class RelayPublisher:
         """Remember the first delivery error, which the next `flush` raises."""
         if error is not None and self._refusal is None:
             self._refusal = f"{message.topic()}: {error.str()}"
+
+
+def _disconnect(producer: Producer) -> None:
+    producer.purge()
+    producer.flush(1)
+    producer.close()
 
 
 def _publish_error(cause: str) -> KafkaError:

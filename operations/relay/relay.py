@@ -249,13 +249,11 @@ class Relay:
     def _leave_partitions(self) -> None:
         """Commit the offsets for the last time, and note them for the lake. A failure of either is only logged."""
         self._commit()
+        notes = []
         for (topic, number), partition in self.partitions.items():
             through = partition.relayed_through if topic in self.sources else None
-            self.publisher.note(Stopped(SourcePosition(topic, number, partition.next_offset, through)))
-        try:
-            self.publisher.flush()
-        except KafkaUnavailable:
-            log.warning("cannot note the last offsets, since no broker answers; all events have been published")
+            notes.append(Stopped(SourcePosition(topic, number, partition.next_offset, through)))
+        self.publisher.try_to_note(notes)
 
     def _warn_once(self, text: str) -> None:
         if text not in self._logged:

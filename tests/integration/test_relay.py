@@ -16,6 +16,7 @@ from contracts.errors import KafkaUnavailable, RegistryUnavailable, WrongLake
 from contracts.times import format_time, parse_time, to_datetime
 from contracts.wire.partitioners import murmur2_partition
 from operations.relay import metrics as metrics_module
+from operations.relay import publisher as publisher_module
 from operations.relay import relay as relay_module
 from operations.relay.metrics import PORT, RELAY_METRICS, relay_samples, serving_metrics
 from operations.relay.relay import Relay
@@ -98,6 +99,29 @@ def test_a_stop_during_an_outage_fails_only_if_events_wait(apache, relayed, monk
         finally:
             stop.set()
         assert isinstance(run.exception(), KafkaUnavailable if has_waiting_events else NoneType)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("fault", [None, "refused", "unanswered"])
+def test_a_note_that_fails_holds_up_neither_a_rebalance_nor_the_end(apache, relayed, monkeypatch, caplog, fault):
+    monkeypatch.setattr(publisher_module, "TIMEOUT_S", 5)
+    topic = relayed.source("calls", CALLS, partitions=1)
+    name = relay_dead_letter_topic(relayed.settings)
+    limit = {"max.message.bytes": "1"} if fault == "refused" else {}
+    relayed.admin.create_topics([NewTopic(name, 1, 1, config=limit)])[name].result()
+    with closing(MovableBroker(apache)) as broker:
+        broker.dropped_requests = {PRODUCE} if fault == "unanswered" else set()
+        settings = relayed.settings.model_copy(update={"bootstrap_servers": broker.bootstrap})
+        Relay(settings, threading.Event(), stop_at_end=True).run()
+
+        with relayed.relaying(bootstrap_servers=broker.bootstrap) as relay:
+            until(lambda: relay.partitions)
+            added = relayed.source("more", CALLS, partitions=1)  # a rebalance
+            until(lambda: (added, 0) in relay.partitions, 60)
+            broker.dropped_requests.clear()
+            relayed.publish(topic, [call(0)])
+            until(relayed.units)
+    assert ("cannot write a note" in caplog.text) == bool(fault)
 
 
 def test_a_fully_relayed_partition_without_events_does_not_delay_windows(relayed):
