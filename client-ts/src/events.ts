@@ -49,6 +49,7 @@ export interface Measurements {
 export type Attributes = Assignment["attributes"];
 
 const FIELDS = /^(event|eventId|flagKey|experimentKey|unitId|variation|timestamp|attributes|segments)$/;
+const MAX_NUMBER = 1e50; // workers reject an event with a larger one
 
 /** Is told of each invalid optional field. The event is published without that field. */
 export type Report = (problem: string) => void;
@@ -135,7 +136,7 @@ function measuredFields({ metrics, calls }: Measurements): Record<string, unknow
 /** Returns false for a metric without a value. Throws for an invalid metric. */
 function isMetric(name: string, value: unknown): boolean {
   if (value === undefined || value === null) return false;
-  if (!isValue(value)) throw new TypeError(`${name} should be a number or a boolean`);
+  if (!isValue(value)) throw new TypeError(`${name} should be a boolean, or a number up to ±${MAX_NUMBER}`);
   if (FIELDS.test(text(name, "the name of a metric"))) throw new TypeError(`a metric cannot be named ${name}`);
   return true;
 }
@@ -144,7 +145,8 @@ function isMetric(name: string, value: unknown): boolean {
 function versionField(version: number | undefined, { eventId, at }: EventOptions): object {
   if (version === undefined || version === null) return {};
   if (!eventId || !at) throw new TypeError("version requires the eventId and the time (at) of the corrected outcome");
-  if (!Number.isFinite(version) || version < 0) throw new TypeError("version should be a number from 0 up");
+  if (!Number.isFinite(version) || version < 0 || version > MAX_NUMBER)
+    throw new TypeError(`version should be a number from 0 to ${MAX_NUMBER}`);
   return { "evidence.version": version };
 }
 
@@ -175,7 +177,7 @@ export function guardrail(
   report: Report,
 ): Message {
   const { severity, confirmed } = options;
-  if (!isValue(value)) throw new TypeError("value should be a boolean or a finite number");
+  if (!isValue(value)) throw new TypeError(`value should be a boolean, or a number up to ±${MAX_NUMBER}`);
   if (!/^(info|warning|severe)$/.test(severity)) throw new TypeError("severity should be info, warning or severe");
   const isConfirmedValid = typeof (confirmed ?? false) === "boolean";
   if (!isConfirmedValid) report("confirmed should be a boolean");
@@ -190,8 +192,8 @@ export function guardrail(
   return encode("guardrail", unit, "ai_guardrail", { ...valid, eventId: valid.eventId ?? newId }, fields, report);
 }
 
-function isValue(value: unknown): boolean {
-  return typeof value === "boolean" || Number.isFinite(value);
+function isValue(value: unknown, limit = MAX_NUMBER): boolean {
+  return typeof value === "boolean" || (typeof value === "number" && Math.abs(value) <= limit);
 }
 
 /** Returns the message of an event whose options are valid. */
@@ -221,7 +223,7 @@ function encode(
 function attributeTexts(attributes: Attributes, report: Report): Record<string, string> {
   const texts: Record<string, string> = {};
   for (const [name, value] of Object.entries(attributes ?? {})) {
-    const attribute = isValue(value) ? String(value) : idText(value);
+    const attribute = isValue(value, Number.MAX_VALUE) ? String(value) : idText(value);
     if (typeof attribute === "string") texts[name] = attribute;
     else if (value !== undefined && value !== null) report(`the attribute ${name} should be a string`);
   }

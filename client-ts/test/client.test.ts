@@ -184,6 +184,15 @@ test("a correction has a version, and needs the ID and time of its outcome", () 
   assert.deepEqual(evidence.counts().dropped, { invalid: 3 });
 });
 
+test("a number beyond the workers' limit is left out of its outcome, but may be an attribute", () => {
+  const { evidence, published } = recording();
+  evidence.outcome(assignment, "done", { most: -1e50, beyond: -2e50 });
+  evidence.run({ ...assignment, attributes: { size: 2e50 } }, (run) => run.answered(null));
+  const [{ most, beyond } = {}] = published.outcomes;
+  assert.deepEqual([most, beyond], [-1e50, undefined]);
+  assert.partialDeepStrictEqual(published.exposures, [{ attributes: { size: "2e+50" } }]);
+});
+
 test("wrong arguments are counted, and never thrown or published", () => {
   const { evidence, published } = recording();
   evidence.outcome(assignment, "done", { solved: true, answer: "a secret" as never, cost: Number.NaN });

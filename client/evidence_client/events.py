@@ -6,6 +6,7 @@ lengths count characters, and times need a zone. `InvalidEvent` names the field 
 
 import json
 import math
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -23,6 +24,7 @@ MAX_NAME_LENGTH: Final = 256  # characters
 MAX_UNIT_ID_LENGTH: Final = 1024  # characters
 MAX_REASON_LENGTH: Final = 1024  # characters
 MAX_LISTED_CALLS: Final = 1000
+MAX_NUMBER: Final = 1e50
 SEVERITIES: Final = ("info", "warning", "severe")
 NOT_USED: Final = "none"  # a prompt or retrieval profile that a route does not have
 
@@ -276,21 +278,21 @@ def _validate_text(value: object, field: str, max_length: int = MAX_NAME_LENGTH,
 def _format_value(value: object, field: str, max_length: int = MAX_NAME_LENGTH) -> str:
     """Return the text that the value has in a flag file: `true`, `0.2`, and `1` for 1.0."""
     if hasattr(value, "__float__") and not isinstance(value, str):
-        return json.dumps(_validate_number(value, field)).removesuffix(".0")
+        return json.dumps(_validate_number(value, field, sys.float_info.max)).removesuffix(".0")
     return _validate_text(value, field, max_length, min_length=0)
 
 
-def _validate_number(value: object, field: str) -> bool | int | float:
+def _validate_number(value: object, field: str, limit: float = MAX_NUMBER) -> bool | int | float:
     if isinstance(value, bool):
         return value
     if hasattr(value, "__float__"):  # also Decimal, Fraction and NumPy's numbers
         try:
-            finite = math.isfinite(value)
+            number = value if isinstance(value, int) else float(value)
         except OverflowError, TypeError, ValueError:
-            finite = False
-        if not finite:
-            raise InvalidEvent(f"{field} should be a number that fits a double")
-        return value if isinstance(value, int) else float(value)
+            number = math.nan
+        if abs(number) <= limit:
+            return number
+        raise InvalidEvent(f"{field} should be a number between -{limit:g} and {limit:g}")
     raise InvalidEvent(f"{field} should be a bool, an int or a float, not {_type_name(value)}")
 
 

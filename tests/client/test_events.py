@@ -15,6 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from contracts.wire.limits import MAX_NUMBER
 from evidence_client import Assignment, Evidence, Kind, Loss, MemoryPublisher, Run
 from evidence_client.events import FIELDS, MAX_VALUE_BYTES
 from pipeline.validate.decoder import BatchDecoder
@@ -176,7 +177,7 @@ def test_five_thousand_random_calls_never_raise_or_produce_invalid_events() -> N
     published = MemoryPublisher()
     evidence = Evidence(published, clock=lambda: NOON / 1e6)
     zone = timezone(timedelta(hours=2))
-    values: list[Any] = [None, True, 0, -1.5, math.nan, 10**400, 3 + 1j, "", "x" * 300, "\ud800", "größer", b""]
+    values: list[Any] = [None, True, 0, -1.5, math.nan, 1e60, 10**400, 3 + 1j, "", "x" * 300, "\ud800", "größer", b""]
     values += [{}, {"plan": "pro"}, {"cost": 0.01}, {"unitId": 1}, {"": 1}, [], ["paid"], [1], "candidate", "severe"]
     values += [datetime(2026, 6, 7, tzinfo=zone), datetime(2036, 6, 7, tzinfo=zone), datetime(2026, 6, 7), object()]  # noqa: DTZ001
 
@@ -212,7 +213,7 @@ def test_five_thousand_random_calls_never_raise_or_produce_invalid_events() -> N
     st.lists(st.text(min_size=1, max_size=256), max_size=3),
     st.dictionaries(
         st.text(min_size=1, max_size=256).filter(lambda name: name not in FIELDS),
-        st.one_of(st.booleans(), st.integers(-(10**300), 10**300), st.floats(allow_nan=False, allow_infinity=False)),
+        st.one_of(st.booleans(), st.integers(-int(MAX_NUMBER), int(MAX_NUMBER)), st.floats(-MAX_NUMBER, MAX_NUMBER)),
         max_size=5,
     ),
 )
@@ -363,6 +364,8 @@ def test_every_event_has_an_id_of_its_own() -> None:
         (None, None, False),
         (math.nan, None, True),
         (Decimal("sNaN"), None, True),
+        (-MAX_NUMBER, -MAX_NUMBER, False),
+        pytest.param(-int(MAX_NUMBER) - 1, None, True, id="beyond the contract's limit"),
         pytest.param(10**5000, None, True, id="too great"),
         ("s3cret", None, True),
     ],

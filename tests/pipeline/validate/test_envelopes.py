@@ -17,6 +17,7 @@ from contracts.flags import ContractBook, load_contract
 from contracts.records import Record
 from contracts.times import parse_time
 from contracts.wire.columns import EVENT, Kind
+from contracts.wire.limits import MAX_NUMBER
 from pipeline.validate.decoder import BatchDecoder, DecodedBatch
 from tests.support.pipeline.decoding import check, decode, refusal, row
 from tests.support.pipeline.envelope_forms import (
@@ -61,9 +62,7 @@ def test_an_event_in_an_envelope_is_decoded_like_a_plain_one(kind: Kind, form: s
     assert row(decode(kind, record)) == bare | {"value": record.value, "checksum": checksum, "headers": headers}
 
 
-_NUMBERS: Final = st.one_of(
-    st.booleans(), st.integers(-(2**80), 2**80), st.floats(allow_nan=False, allow_infinity=False)
-)
+_NUMBERS: Final = st.one_of(st.booleans(), st.integers(-(2**80), 2**80), st.floats(-MAX_NUMBER, MAX_NUMBER))
 _TEXT: Final = st.text(st.characters(codec="utf-8"), min_size=1, max_size=20)
 _TIMES: Final = st.sampled_from((None, ..., "2026-06-07T10:15:30Z", "2026-06-07t10:15:30.123456789+02:00"))
 
