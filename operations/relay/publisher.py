@@ -1,6 +1,7 @@
 """Publishes the events of source records to our three topics, and a dead letter for each record that fails."""
 
 import logging
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -17,7 +18,7 @@ from contracts.wire.columns import KINDS, Kind
 from operations.relay.corrections import SOURCE_HEADER, RetryCorrections
 from operations.relay.sources import record_id
 from operations.source_files.mapping import MappedEvent, MappedRecord, mark_unreadable
-from runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS
+from runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS, OutgoingRecord, deliver
 from runtime.kafka.relay_memory import NOTE_KEY, RelayNote
 from runtime.kafka.relay_progress import relay_dead_letter_topic
 from runtime.kafka.topics import TIMEOUT_S, await_fault, offsets_of
@@ -32,6 +33,7 @@ _LETTER_RETENTION_MS: Final = 30 * 24 * 3_600_000
 _MAX_REASONS: Final = 100  # reasons quote schema IDs from records, so their number is unbounded
 _MAX_LOST_EVENTS: Final = 500  # per dead letter, which must fit into a record
 _POLLS_BEFORE_WARNING: Final = 100
+_PARTITION_BY_KEY: Final = -1
 
 encode_event: Final = msgspec.json.Encoder().encode
 
@@ -70,17 +72,19 @@ class RelayPublisher:
         self._give_up = give_up
         self._refusal: str | None = None
         _create_letter_topic(admin, self._letter_topic)
-        self._configuration = {
-            **settings.librdkafka(),
+        self._connection = {**settings.librdkafka(), "client.id": "evidence-relay"}
+        configuration = {
+            **self._connection,
             **RELIABLE_PRODUCER_OPTIONS,
-            "client.id": "evidence-relay",
             "linger.ms": 50,
             "compression.type": "lz4",
             "message.timeout.ms": 0,
             "queue.buffering.max.kbytes": 32 * 1024,
             "delivery.report.only.error": True,
+            "on_delivery": self._note_refusal,
         }
-        self._producer = self._connect({"on_delivery": self._note_refusal})
+        self._producer = Producer(configuration, logger=CLIENT_LOG)
+        self._producer.poll(0)  # fetches the token of OAUTHBEARER
 
     def tally(self, topic: str) -> TopicTally:
         """Return the counters of a source topic, and create them on first use."""
@@ -165,25 +169,18 @@ class RelayPublisher:
         """Queue a note for the lake."""
         self._produce([(self._letter_topic, encode_event(note), NOTE_KEY, None)])
 
-    def try_to_note(self, notes: Iterable[RelayNote]) -> None:
-        """Publish notes for the lake within `TIMEOUT_S`, or log why that has failed.
+    def try_to_note(self, notes: Iterable[RelayNote], timeout_s: float) -> None:
+        """Publish notes for the lake in time, or log why that has failed.
 
         They have a producer of their own, so that one that is stuck or refused holds up no event.
         """
-        errors: list[Code] = []
-        options = {
-            "on_delivery": lambda error, _: errors.append(error),
-            "message.timeout.ms": round(TIMEOUT_S * 1000),
-            "enable.idempotence": False,  # it takes time to start, and a repeated note changes nothing
-        }
-        producer = self._connect(options)
-        for note in notes:
-            producer.produce(self._letter_topic, encode_event(note), NOTE_KEY)
-        while producer.flush(POLL_S) and not self._give_up():
-            pass
-        _disconnect(producer)
-        if errors:
-            log.warning("cannot write a note to %s: %s; no event is affected", self._letter_topic, errors[0].str())
+        key, now = NOTE_KEY.encode(), time.time_ns() // 1_000_000
+        records = [
+            OutgoingRecord(self._letter_topic, _PARTITION_BY_KEY, key, encode_event(note), (), now) for note in notes
+        ]
+        accepted, error = deliver(self._connection, records, timeout_s)
+        if len(accepted) < len(records):
+            log.warning("cannot write a note to %s: %s; no event is affected", self._letter_topic, error or "timeout")
 
     def flush(self) -> None:
         """Wait until brokers have everything. Raises KafkaError if they refuse a record, or on giving up."""
@@ -195,12 +192,9 @@ class RelayPublisher:
 
     def close(self) -> None:
         """Discard the records that are still queued, and disconnect. Call `flush` first to deliver them."""
-        _disconnect(self._producer)
-
-    def _connect(self, options: dict[str, Any]) -> Producer:
-        producer = Producer(self._configuration | options, logger=CLIENT_LOG)
-        producer.poll(0)  # fetches the token of OAUTHBEARER
-        return producer
+        self._producer.purge()
+        self._producer.flush(1)
+        self._producer.close()
 
     def _produce(self, outgoing: Iterable[_Outgoing]) -> None:
         """Queue Kafka records. If the producer's queue is full, wait until it is empty, and try again."""
@@ -230,12 +224,6 @@ class RelayPublisher:
         """Remember the first delivery error, which the next `flush` raises."""
         if error is not None and self._refusal is None:
             self._refusal = f"{message.topic()}: {error.str()}"
-
-
-def _disconnect(producer: Producer) -> None:
-    producer.purge()
-    producer.flush(1)
-    producer.close()
 
 
 def _publish_error(cause: str) -> KafkaError:

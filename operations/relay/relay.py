@@ -35,6 +35,7 @@ from operations.source_directory import source_texts
 from runtime.clock import Clock
 from runtime.end_marks import EndMarks
 from runtime.kafka.group_offsets import CommittedOffset, committed_offsets
+from runtime.kafka.producer import POLL_S
 from runtime.kafka.ranges import BATCH, END_OF_PARTITION, WAIT_S, PartitionKey, new_consumer
 from runtime.kafka.relay_memory import Skipped, Stopped
 from runtime.kafka.relay_progress import RelayMark, oldest_mark, read_mark, relay_group
@@ -253,7 +254,8 @@ class Relay:
         for (topic, number), partition in self.partitions.items():
             through = partition.relayed_through if topic in self.sources else None
             notes.append(Stopped(SourcePosition(topic, number, partition.next_offset, through)))
-        self.publisher.try_to_note(notes)
+        remaining_s = max(self._give_up_at_s - time.monotonic(), POLL_S)
+        self.publisher.try_to_note(notes, min(remaining_s, TIMEOUT_S))
 
     def _warn_once(self, text: str) -> None:
         if text not in self._logged:

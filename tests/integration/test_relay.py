@@ -16,7 +16,6 @@ from contracts.errors import KafkaUnavailable, RegistryUnavailable, WrongLake
 from contracts.times import format_time, parse_time, to_datetime
 from contracts.wire.partitioners import murmur2_partition
 from operations.relay import metrics as metrics_module
-from operations.relay import publisher as publisher_module
 from operations.relay import relay as relay_module
 from operations.relay.metrics import PORT, RELAY_METRICS, relay_samples, serving_metrics
 from operations.relay.relay import Relay
@@ -104,7 +103,7 @@ def test_a_stop_during_an_outage_fails_only_if_events_wait(apache, relayed, monk
 @pytest.mark.nightly
 @pytest.mark.parametrize("fault", [None, "refused", "unanswered"])
 def test_a_note_that_fails_holds_up_neither_a_rebalance_nor_the_end(apache, relayed, monkeypatch, caplog, fault):
-    monkeypatch.setattr(publisher_module, "TIMEOUT_S", 5)
+    monkeypatch.setattr(relay_module, "TIMEOUT_S", 5)
     topic = relayed.source("calls", CALLS, partitions=1)
     name = relay_dead_letter_topic(relayed.settings)
     limit = {"max.message.bytes": "1"} if fault == "refused" else {}
