@@ -23,6 +23,7 @@ from contracts.flag_files.fields import (
     DEFAULT_CALL_EVENT,
     Assignment,
     BillMeaning,
+    EventSubject,
     Experiment,
     Flag,
     FlagFile,
@@ -233,6 +234,8 @@ class Metric:
     """Whether the flag file has `missing`, if only as null."""
     reads_counts: bool = dataclasses.field(default=False, repr=False, compare=False)
     """Whether the flag file says that the numbers in a proportion are counts."""
+    about: EventSubject | None = dataclasses.field(default=None, repr=False)
+    """Which events without a flag count; see `unit_metrics.kernel.outside_events`."""
     bills: BillMeaning | None = dataclasses.field(default=None, repr=False, compare=False)
     """The flag's `bills`, if the metric reads the call outcome."""
     history_us: Duration = dataclasses.field(default=0, repr=False, compare=False)
@@ -754,6 +757,7 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
         presumes_zero=presumes_zero,
         states_missing="missing" in definition.model_fields_set,
         reads_counts=definition.values == "counts",
+        about=definition.about,
         bills=flag.bills if reads_calls else None,
         history_us=0 if definition.kind == "quantile" else history_us,
         cap=definition.cap,

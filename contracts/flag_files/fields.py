@@ -82,6 +82,7 @@ PlainValue = Annotated[str | bool | float, BeforeValidator(validate_scalar)]
 State = Literal["offline", "internal", "canary", "ab", "decision", "cleanup"]
 MetricKind = Literal["proportion", "mean", "quantile"]
 Goal = Literal["increase", "decrease"]
+EventSubject = Literal["request", "unit"]
 BillMeaning = Literal["copies", "further_calls", "mixed"]
 
 
@@ -260,6 +261,11 @@ class MetricDefinition(_Block):
     )
     values: Literal["counts"] | None = Field(
         None, description="`counts` says that the numbers in a `proportion` are no ratings, so 1 is as much a yes as 5."
+    )
+    about: EventSubject | None = Field(
+        None,
+        description="What the metric's events without a flag are about. With `request`, those that name a request "
+        "outside the flag do not count. With `unit`, all count, even the feedback of runs without an assignment.",
     )
     after: WindowLength | None = Field(
         None,

@@ -368,6 +368,8 @@ def _check_metric(
     yield from _check_default(metric, (*path, "default"))
     if metric.values and metric.kind != "proportion":
         yield (*path, "values"), "is only for kind: proportion; remove it"
+    if metric.about and metric.table:
+        yield (*path, "about"), "is only for events, since the rows of a table name no request; remove it"
     yield from _check_conditions(metric, path)
     yield from _check_minimum_window(metric, (*path, "minimumWindow"))
     if metric.after is not None and metric.after >= metric.window:

@@ -56,5 +56,8 @@ CALLS_FIELD: Final = "evidence.calls"
 GATEWAY_MARKER: Final = "evidence.gateway"
 """Marks a request without a variation that comes from a gateway's log. A client may have recorded the same request."""
 
+UNASSIGNED_ATTRIBUTE: Final = "evidence.unassigned"
+"""Marks the feedback of a run without an assignment. It is an attribute, since a guardrail has no further values."""
+
 UNREADABLE_PREFIX: Final = "evidence.unreadable."
 """Precedes the name of a field whose value was not a number."""
