@@ -11,8 +11,8 @@ from contracts.metrics.conditions import Condition
 from unit_metrics.files.cells import DateOrder
 
 ColumnRole = Literal["unit", "variation", "time", "model", "failed", "request"]
-UnitAggregate = Literal["sum", "mean", "any", "all", "first", "last", "max", "min"]
-"""How several values of one unit are aggregated."""
+UnitAggregate = Literal["sum", "mean", "any", "all", "first", "last", "max", "min", "each"]
+"""How several values of one unit are aggregated. With `each`, every value counts by itself."""
 
 _MAX_COMMANDS: Final = 4
 _LITERALS: Final = {"true": True, "false": False, "null": None}

@@ -43,7 +43,7 @@ class TableLayout:
     numbers: Mapping[str, NumericColumn]
     """The numeric columns, by their field name in outcomes."""
     ignored: Collection[SheetColumn]
-    """The columns that the user has told the import to ignore."""
+    """The columns that the user has told the import to ignore, and those in which --where leaves only one value."""
     questions: Sequence[ImportQuestion]
     histories: Mapping[str, ParsedColumn]
     """The columns of --before, by the name of their metric."""
@@ -81,16 +81,22 @@ def find_layout(
     """
     sheet = filter_rows(sheet, choices.conditions())
     ignored = {column for column in sheet.columns if snake_case(column.title) in map(snake_case, choices.ignored)}
-    ignored.update(sheet.column(condition.field) for condition in choices.conditions())
+    constant = _constant_columns(sheet, choices.conditions())
     histories = {metric: read_number(sheet, title) for metric, title in choices.before}
     ignored.update(parsed.column for parsed in histories.values())
     reserved = ignored | {sheet.column(metric.column) for metric in choices.metrics}
     columns = {role: sheet.column(title) for role, title in choices.columns.items()}
 
     def available_for(role: ColumnRole) -> list[SheetColumn]:
-        """Return the columns that may still get this role. Only the model and the variation may share a column."""
+        """Return the columns that may still get this role. Only the model and the variation may share a column.
+
+        A constant column comes last: with `--where account=acme`, the unit is `user_id`.
+        """
         taken = [column for taken_role, column in columns.items() if {role, taken_role} != {"model", "variation"}]
-        return [column for column in sheet.columns if column not in reserved and column not in taken]
+        free = [column for column in sheet.columns if column not in reserved and column not in taken]
+        varying = [column for column in free if column not in constant]
+        named = _columns_matching(free, names.CERTAIN_ROLES[role])
+        return varying + named if constant.issuperset(named) else varying
 
     questions = []
     for role in names.CERTAIN_ROLES:
@@ -111,6 +117,8 @@ def find_layout(
             columns[role] = sheet.column(candidates[0].title)
 
     roles = {role: _read_role(sheet, column, role, choices) for role, column in columns.items()}
+    metric_names = {*map(snake_case, (*fields, *(metric.column for metric in choices.metrics)))}
+    ignored.update(column for column in constant if snake_case(column.title) not in metric_names)
     others = [column for column in sheet.columns if column not in ignored and column not in columns.values()]
     numbers = dict(_numeric_columns(sheet, others, choices.metrics, fields))
     return TableLayout(sheet, roles, numbers, ignored, questions, histories)
@@ -147,6 +155,16 @@ def filter_rows(sheet: DataSheet, conditions: Sequence[Condition]) -> DataSheet:
         return sheet
     is_wanted = " AND ".join(f"({_condition_sql(sheet, condition)})" for condition in conditions)
     return replace(sheet, rows=f"(FROM {sheet.rows} WHERE {is_wanted})")
+
+
+def _constant_columns(sheet: DataSheet, conditions: Sequence[Condition]) -> set[SheetColumn]:
+    """Return the columns in which their conditions have left only one value, however it is spelt."""
+    columns = set()
+    for condition in conditions:
+        column = sheet.column(condition.field)
+        if len(sheet.select(f"DISTINCT lower({_read_text(column).value})", "LIMIT 2")) <= 1:
+            columns.add(column)
+    return columns
 
 
 def check_filter(sheets: Sequence[DataSheet], conditions: Sequence[Condition]) -> None:

@@ -89,6 +89,7 @@ class EventReader:
                         (event, name), FieldProfile(repeats=repeats, varies=repeats)
                     )
                     merged_field.is_binary &= field_profile.is_binary
+                    merged_field.visits = [self._spool.visits(flag_key, event, name)]
         return merged
 
     def _map_records(

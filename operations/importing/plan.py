@@ -25,6 +25,7 @@ from operations.importing.variations import (
     respell,
     variation_sql,
 )
+from operations.importing.visits import VisitQuery
 from unit_metrics.files.sheets import DataSheet, SheetColumn
 from unit_metrics.files.text import cite
 
@@ -134,6 +135,8 @@ def _add_to_profile(profile: FlagProfile, shape: TableShape) -> None:
             (IMPORTED_OUTCOME, name), FieldProfile(goal=number.goal, difference=difference)
         )
         field_profile.is_binary &= not rows.select("1", f"WHERE {value} NOT IN (0, 1) LIMIT 1")
+        visits = f"SELECT unit, variation, {value} AS answer FROM {rows.rows}"
+        field_profile.visits.append(VisitQuery(rows.connection, visits))
         if has_repeated_units:
             field_profile.repeats |= bool(rows.select("1", f"GROUP BY unit HAVING count({value}) > 1 LIMIT 1"))
             field_profile.varies |= bool(rows.select("1", f"GROUP BY unit HAVING min({value}) <> max({value}) LIMIT 1"))

@@ -74,8 +74,11 @@ class TableShape:
         return not self.rows.select("1", f"WHERE {value} <> round({value}) LIMIT 1")
 
     def _check_single_experiment(self) -> Iterator[ImportQuestion]:
-        """Ask which experiment to import, if a column such as `experiment` has several values."""
+        """Ask which experiment to import, if a column such as `experiment` has several values, and no --where."""
+        filtered = {self.layout.sheet.column(condition.field) for condition in self.choices.conditions()}
         for column in self.layout.other_columns:
+            if column in filtered:
+                continue
             if names.EXPERIMENT.fullmatch(leaf_name(column.title)) and not self.is_variation_alias(column):
                 values = frequent_values(self.rows, column, _MAX_ANSWERS)
                 if len(values) > 1:

@@ -17,7 +17,9 @@ from contracts.metrics.unit_options import IMPORTED_HISTORY_MARK
 from contracts.times import MAX_TIME, MIN_TIME, format_time
 from contracts.wire.columns import KINDS, Kind
 from contracts.wire.markers import VERSION_MARKER
+from operations.importing.visits import VisitQuery
 from sinks.query_streams import stream_batches
+from sinks.sql_text import literal
 from unit_metrics.files.delimited import BadRow
 
 _SCHEMA: Final = pa.schema(
@@ -111,6 +113,19 @@ class EventSpool:
     def add_query(self, query: str) -> None:
         """Add the result of a query that has the fields of `SpooledEvent` as columns, in the same order."""
         self.connection.execute(f"INSERT INTO spool {query}")
+
+    def visits(self, flag_key: str, event: str, field: str) -> VisitQuery:
+        """Return the query of an outcome's yes-or-no field, with the variation of each unit's first exposure."""
+        of_flag = f"coalesce(flag_key = {literal(flag_key)}, true)"
+        pointer = "/" + field.replace("~", "~0").replace("/", "~1")
+        query = f"""
+            SELECT unit_id AS unit, variation, try_cast(decode(value) ->> {literal(pointer)} AS BOOLEAN)::INT AS answer
+            FROM spool JOIN (
+                SELECT unit_id, arg_min(decode(value) ->> 'variation', time) AS variation
+                FROM spool WHERE kind = 'exposure' AND {of_flag} GROUP BY unit_id
+            ) USING (unit_id)
+            WHERE kind = 'outcome' AND event = {literal(event)} AND {of_flag} AND variation IS NOT NULL"""
+        return VisitQuery(self.connection, query)
 
     def date_histories(self, before: Instant) -> None:
         """Give the outcomes of --before, of all files, one time that precedes all their rows and `before`."""

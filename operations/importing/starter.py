@@ -20,6 +20,7 @@ from contracts.wire.limits import MAX_MESSAGE_LENGTH, MAX_QUOTED_LENGTH
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, MetricChoice, UnitAggregate
 from operations.importing.columns import MAX_VARIATIONS
 from operations.importing.names import control_of, measured_before, metric_defaults
+from operations.importing.visits import VisitQuery, describe_disagreement
 from operations.new_flag_file import format_flag_file, quality_rule, save_flag_file
 from unit_metrics.files.text import cite
 
@@ -41,6 +42,8 @@ class FieldProfile:
     """The metric goal that the field's values imply. For example, `PASS` and `FAIL` imply `increase`."""
     difference: Callable[[], str | None] | None = None
     """Describes how the field differs between the variations, if it does. None if that cannot be tested."""
+    visits: list[VisitQuery] = field(default_factory=list)
+    """The field's values, with a query for each table."""
 
 
 @dataclass(slots=True)
@@ -136,6 +139,8 @@ def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices
         answers = [ImportAnswer(ImportChoices(control=name)) for name in by_size]
         position = sum(question.takes_several for question in questions)  # after "Which columns are outcomes?"
         questions.insert(position, ImportQuestion("Which variation is the control?", answers))
+    else:
+        questions += _visit_questions(metrics, options, control)
 
     experiment: dict[str, Any] = {"key": profile.experiment_key or f"{flag_key}_test", "control": control}
     if choices.attributes:
@@ -196,11 +201,12 @@ def save_starter(starter: StarterFile) -> str:
         f"  compare {others} with {contract.control}, over {duration(contract.window_us)} from each unit's first row",
     ]
     for metric in contract.fact_metrics:
+        basis = "each visit" if metric.per_call else f"{metric.aggregate} per unit"
         if metric.role == "other":
-            lines.append(f"  {metric.name} is only reported, as its goal is unknown ({metric.aggregate} per unit)")
+            lines.append(f"  {metric.name} is only reported, as its goal is unknown ({basis})")
         else:
             role = "primary metric" if metric.role == "primary" else metric.role
-            lines.append(f"  {metric.name} should {metric.goal} ({role}; {metric.aggregate} per unit)")
+            lines.append(f"  {metric.name} should {metric.goal} ({role}; {basis})")
     return "\n".join(lines)
 
 
@@ -293,11 +299,30 @@ def _aggregate_question(metric: _Metric, options: Sequence[MetricChoice]) -> Imp
     aggregates: Sequence[UnitAggregate] = (
         ("mean", "any", "all", "last") if metric.profile.is_binary else ("sum", "mean", "max", "last")
     )
-    answers = []
-    for aggregate in aggregates:
-        choice = MetricChoice(metric.choice.column, aggregate=aggregate, value=metric.choice.value)
-        answers.append(ImportAnswer(ImportChoices(metrics=(choice,)), options))
+    answers = _aggregate_answers(metric, aggregates, options)
     return ImportQuestion(f"A unit has several rows. How do their values of {cite(metric.name)} combine?", answers)
+
+
+def _visit_questions(
+    metrics: Sequence[_Metric], options: Sequence[MetricChoice], control: str
+) -> Iterator[ImportQuestion]:
+    """Ask about each `any` that only a name implies, if the mean per visit gives another result."""
+    aggregates: Sequence[UnitAggregate] = ("any", "each")
+    for metric in metrics:
+        is_guess = metric.choice.aggregate is None and metric.aggregate == "any" and metric.profile.varies
+        if not is_guess or metric.goal is None:
+            continue
+        is_primary = metric is metrics[0]
+        if shares := describe_disagreement(metric.profile.visits, control, metric.goal, is_primary=is_primary):
+            text = f"Does {cite(metric.name)} count once per unit (any), or in each visit (each)? {shares}"
+            yield ImportQuestion(text, _aggregate_answers(metric, aggregates, options))
+
+
+def _aggregate_answers(
+    metric: _Metric, aggregates: Sequence[UnitAggregate], options: Sequence[MetricChoice]
+) -> list[ImportAnswer]:
+    choices = (MetricChoice(metric.choice.column, aggregate=name, value=metric.choice.value) for name in aggregates)
+    return [ImportAnswer(ImportChoices(metrics=(choice,)), options) for choice in choices]
 
 
 def _experiment_fields(metrics: Sequence[_Metric], span: Duration, *, is_settled: bool) -> dict[str, Any]:

@@ -107,10 +107,7 @@ class TableImport:
         without_column = [metric.name for metric in self.contract.outcome_metrics if self._column_of(metric) is None]
         if without_column:
             yield f"  no column for the metrics: {', '.join(without_column)}"
-        for title in [*self.layout.numbers]:
-            if later := measured_before(title, self.metric_columns):
-                option = shlex.join(["--before", f"{later}={title}"])
-                yield f"  if {title} is from before the test, {option} narrows the interval"
+        yield from self._describe_histories()
         if "request" in roles and not any(metric.step_rule for metric in self.contract.outcome_metrics):
             yield "  metrics read each row; to get the cost and latency of whole requests, run evidence init first"
 
@@ -132,6 +129,16 @@ class TableImport:
         for number, name in enumerate(self.layout.histories):
             spool.add_query(self._history_query(self._metric_with_history(name), f"h{number}"))
         self.layout.sheet.connection.execute("DROP TABLE parsed")
+
+    def _describe_histories(self) -> Iterator[str]:
+        """Offer --before for the columns whose names suggest it, and name its columns that are empty."""
+        for title in self.layout.numbers:
+            if later := measured_before(title, self.metric_columns):
+                option = shlex.join(["--before", f"{later}={title}"])
+                yield f"  if {title} is from before the test, {option} narrows the interval"
+        for parsed in self.layout.histories.values():
+            if not self.layout.sheet.select("line", f"WHERE isfinite({parsed.value}) LIMIT 1"):
+                yield f"  no history: the column {cite(parsed.column.title)} of --before has no values"
 
     @property
     def _default_time(self) -> Instant:
@@ -158,11 +165,11 @@ class TableImport:
         for metric in self.contract.outcome_metrics:
             is_named = snake_case(name) in {snake_case(metric.name), snake_case(self._column_of(metric) or "")}
             is_one_value = metric.field and metric.aggregate != "count" and not (metric.where or metric.unit)
-            if is_named and is_one_value and metric.history_us:
+            if is_named and is_one_value and metric.kind != "quantile":
                 return metric
         raise SettingsError(
             f"--before {cite(name)} is no metric of {self.contract.flag_key} that can have a history; name a sum, mean "
-            "or proportion of a column, without where, unit or cuped: false"
+            "or proportion of a column, without where or unit"
         )
 
     def _skip_rows(self, skip: Skip) -> Iterator[str]:
