@@ -19,7 +19,7 @@ from contracts.releases.planned_flags import DEFAULT_FINISH_AFTER, PlannedFlag, 
 from contracts.text.formatting import percent
 from operations.new_flag_file import save_flag_file
 from operations.readout_jobs.compute import recent_readout
-from readout.decide.explain import explanation
+from readout.decide.explain import explanation, gate_words
 from readout.decide.release.ending import routes_to_keep
 from readout.decide.release.retired import describe_removable
 from readout.format import day, join_names
@@ -110,6 +110,7 @@ def _next_without_plan(local: Contract, request: NextRelease, winner: str | None
         _describe_new_roles(file),
         "The A/B test begins now" + (f", and is decided on {day(date)}." if date else "."),
         *_describe_code_changes(candidate),
+        *_ask_for_gate(file, candidate),
         f"Then deploy the file, add {describe_route(file, candidate)} to the flag, and give {split or 'it users'}.",
     ]
 
@@ -166,6 +167,7 @@ def _describe_next_release(flag: PlannedFlag) -> list[str]:
         *_describe_plan(flag),
         f"Add the variation {candidate} to the flag, with a fixed share of 0%.",
         *_describe_code_changes(flag.candidate),
+        *_ask_for_gate(file, flag.candidate),
         f"Then deploy the file, and {start}",
     ]
 
@@ -174,6 +176,10 @@ def _describe_new_roles(file: Contract) -> str:
     roles = PlannedFlag(file)
     candidate, control = (describe_route(file, name) for name in (roles.candidate, roles.control))
     return f"Wrote {file.file}: {file.experiment_key} tests {candidate} against the control {control}."
+
+
+def _ask_for_gate(file: Contract, candidate: str) -> list[str]:
+    return [gate_words.ask_for_result(file.flag_key, [candidate])] if file.offline_gate else []
 
 
 def _describe_code_changes(candidate: str) -> list[str]:

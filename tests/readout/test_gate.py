@@ -1,15 +1,22 @@
 """The offline gate: its intervals, its verdicts, and the first step of a release."""
 
+import json
+
 import numpy as np
 import pytest
 
 from benchmarks.error_rates.gate import COST, QUALITY, SITUATIONS, pass_rate
+from contracts.flags import load_contract
+from contracts.times import to_microseconds
 from readout.decide.explain import explanation, gate_words
 from readout.decide.gate.results import judge
 from readout.decide.gate.scores import PairedScore
+from readout.decide.readout import readout
+from readout.observe.lake import observe
 from readout.observe.release.gate_results import record_result
 from readout.result import GateResult
 from readout.show.web.page import page
+from sinks.committing.contract_store import ContractStore
 from tests.support.readout.releases import Play, at, said
 
 pytestmark = pytest.mark.nightly
@@ -124,3 +131,28 @@ def test_the_release_pauses_while_a_candidate_has_traffic_before_the_first_live_
     assert play.read().proposals == {"candidate": "pause"}
     play.traffic(2, 4, 20, {"control": 1})
     assert play.read().next_step is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_won", [True, False])
+def test_the_next_release_asks_for_the_gate_of_its_own_candidate(tmp_path, has_won):
+    play = Play(tmp_path, states=[("offline", 0), ("internal", 5)], offlineGate=GATE)
+    record(play, 100)
+    winner, loser = ("candidate", "control") if has_won else ("control", "candidate")
+    file = json.loads(play.contract(key="second", control=winner, allocation={winner: 0.5, "third": 0.5}).text)
+    file["flag"]["retired"] = [loser]
+    ContractStore(play.storage).backdate(load_contract(json.dumps(file), "route.yaml"), to_microseconds(at(1)), "here")
+
+    result = readout(observe(tmp_path, "route", at(2)))
+    assert ([*result.gates], result.next_step) == ([], None)
+    assert "The offline gate has no result yet for third" in said(result)
+
+
+@pytest.mark.slow
+def test_each_allocated_candidate_is_asked_for_its_gate(tmp_path):
+    allocation = {"control": 0.4, "candidate": 0.3, "third": 0.3}
+    play = Play(tmp_path, states=[("offline", 0), ("internal", 5)], offlineGate=GATE, allocation=allocation)
+    record(play, 100)
+    assert "no result yet for third:" in said(play.read())
+    play.edit(allocation={"control": 0.5, "candidate": 0.5})
+    assert "no result yet" not in said(play.read())

@@ -1,7 +1,7 @@
 """The texts about a gate's result, shared by the command, the readout and its page."""
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from contracts.releases.commands import flag_command
@@ -17,8 +17,8 @@ _HEADLINES: Final[Mapping[GateStatus, str]] = {
 }
 
 
-def ask_for_result(flag_key: str) -> str:
-    return f"The offline gate has no result yet: run {_record_command(flag_key)}."
+def ask_for_result(flag_key: str, candidates: Iterable[str]) -> str:
+    return f"The offline gate has no result yet for {join_names(candidates)}: run {_record_command(flag_key)}."
 
 
 def headline(result: GateResult) -> str:

@@ -41,9 +41,8 @@ def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
         reason = " ".join([*map(_describe_early_traffic, too_early), fix])
         return FirstStep({traffic.variation: "pause" for traffic in too_early}, reason)
 
-    if contract.offline_gate and not observed.gates:
-        return FirstStep({}, ask_for_result(contract.flag_key))
-    reason = " ".join(f"{headline(result)}. {summary(result)}" for result in observed.gates)
+    results = [f"{headline(result)}. {summary(result)}" for result in observed.gates]
+    reason = " ".join([*results, *_ask_for_missing_results(contract, observed)])
     return FirstStep(dict.fromkeys(passed_at, _start_of_first_stage(contract, observed)), reason)
 
 
@@ -58,9 +57,17 @@ def describe_skipped_steps(contract: Contract, observed: ObservedRelease) -> Ite
     first_state = next((state for state, _ in contract.states), None)
     if first_state == "offline":
         yield from map(_describe_early_traffic, observed.early_traffic)
-    if contract.offline_gate and not observed.gates:
-        yield "The offline gate has no recorded result."
+    yield from _ask_for_missing_results(contract, observed)
     yield from (f"{headline(result)}." for result in observed.gates if result.status != "passed")
+
+
+def _ask_for_missing_results(contract: Contract, observed: ObservedRelease) -> Iterator[str]:
+    """Ask for the gate of each candidate without a result. If there is an `allocation`, only its candidates count."""
+    candidates = [name for name in contract.candidates if name in contract.allocation] or contract.candidates
+    judged = {result.variation for result in observed.gates}
+    missing = [name for name in candidates if name not in judged]
+    if contract.offline_gate and missing:
+        yield ask_for_result(contract.flag_key, missing)
 
 
 def _start_of_first_stage(contract: Contract, observed: ObservedRelease) -> NextStep:

@@ -65,7 +65,7 @@ def _before_start(flag: PlannedFlag, readout: BaseReadout) -> Iterator[Obstacle]
 
     gate = next((result for result in readout.gates if result.variation == flag.candidate), None)
     if flag.file.offline_gate and gate is None:
-        yield Obstacle("early", gate_words.ask_for_result(readout.flag_key))
+        yield Obstacle("early", gate_words.ask_for_result(readout.flag_key, [flag.candidate]))
     elif gate and gate.status != "passed":
         yield Obstacle("early", f"{gate_words.headline(gate)}. {gate_words.summary(gate)}")
     # After a rollback, the readout is still about the attempt that has failed.

@@ -22,7 +22,12 @@ def record_result(storage: Storage, result: GateResult) -> None:
 
 
 def current_results(storage: Storage, contract: Contract) -> list[GateResult]:
-    """Return each candidate's newest result that matches the flag file, or else its newest result as `outdated`."""
+    """Return each candidate's newest result that matches the flag file, or else its newest result as `outdated`.
+
+    The candidates of earlier releases are left out. They are now control, or retired and without an allocation.
+    """
+    earlier = {contract.control, *(name for name in contract.flag.retired if name not in contract.allocation)}
+    judged = contract.variations.keys() - earlier
     current: dict[str, GateResult] = {}
     outdated: dict[str, GateResult] = {}
     names = storage.list(gate_directory(contract.flag_key)) if contract.offline_gate else []
@@ -33,7 +38,7 @@ def current_results(storage: Storage, contract: Contract) -> list[GateResult]:
             raise DamagedFile(
                 f"{name} was changed after it was written; delete it, and record the result again"
             ) from None
-        if result.flag_key != contract.flag_key or result.variation not in contract.variations:
+        if result.flag_key != contract.flag_key or result.variation not in judged:
             continue
         if is_current(result, contract):
             current.setdefault(result.variation, result)
