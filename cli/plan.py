@@ -196,7 +196,8 @@ def _render(result: SampleSizePlan, contract: Contract, figures: PlanningInputs)
         lines.append(f"Later visits will lower the figures for {join_names(growing)}.")
     if unknown := [label(metric.name).lower() for metric in result.metrics if metric.control is None]:
         lines.append(
-            f"Unknown in control: {join_names(unknown)}. Add --baseline; quantiles need the figures of a lake."
+            f"Control has no events or values of {join_names(unknown)} yet. "
+            "Add --baseline; quantiles need the figures of a lake."
         )
     if unreachable := [
         label(metric.name).lower() for metric in result.metrics if metric.control is not None and not metric.units

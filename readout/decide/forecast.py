@@ -55,14 +55,15 @@ class SampleSizeForecast:
         """Return the total units of both variations that a metric needs for a verdict.
 
         It must be within its margin. A primary metric without one has no such verdict, so its observed change must
-        become significant.
+        become significant. A change within one standard error of 0 has no forecast: it may need any number of units.
         """
         level = self.budget.deciding(metric.role)
         if has_margin(metric) or comparison.effect is None or not comparison.has_enough:
             needed = self._values_needed(metric, stats, comparison, level)
         elif inputs := self._design(metric, stats, level):
             control, design = inputs
-            needed = units_to_show(control, abs(comparison.effect.absolute.estimate), design)
+            change = abs(comparison.effect.absolute.estimate)
+            needed = units_to_show(control, change, design) if change > _standard_error(stats) else None
         else:
             needed = None
         if not needed:
@@ -162,6 +163,12 @@ class SampleSizeForecast:
         if stats.contrast < MIN_CONTRAST or stats.coverage.problem:
             return None
         return control, IntervalDesign(metric.kind, level, self._candidate_share, candidate.variance)
+
+
+def _standard_error(stats: MetricStats) -> float:
+    """Return the standard error of the difference between the variations."""
+    summaries = filter(None, (sample.adjusted for sample in stats.overall))
+    return math.sqrt(sum(summary.variance / summary.count for summary in summaries))
 
 
 def _count_values(stats: MetricStats) -> int:

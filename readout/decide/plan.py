@@ -13,7 +13,7 @@ from contracts.metrics.intervals import SummaryStats, squared_error_margins, tun
 from contracts.metrics.margins import DEFAULT_MARGIN, Margin
 from readout.decide.canary import canary_days
 from readout.decide.remedies import suggest_remedy
-from readout.observed import MetricStats, ObservedRelease, UnitUsage
+from readout.observed import MetricSample, MetricStats, ObservedRelease, UnitUsage
 from readout.statistics import ConfidenceLevel, ErrorBudget
 
 _MAX_UNITS: Final = 10**10  # more than any test gets
@@ -130,7 +130,7 @@ def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
     if first_candidate := next(iter(observed.candidates.values()), None):
         for name, stats in first_candidate.metrics.items():
             control, candidate = (sample.adjusted for sample in stats.overall)
-            if control is None:
+            if control is None or not has_events(stats.overall.control):
                 continue
             summaries[name] = control
             yields[name] = _values_per_unit(stats, assigned_units=sum(first_candidate.units))
@@ -149,6 +149,11 @@ def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
         is_in_test=observed.phase == "ab" and any(observed.units.values()),
         with_history=with_history,
     )
+
+
+def has_events(sample: MetricSample) -> bool:
+    """Return whether any unit has a metric's event. Without one, a count is 0 everywhere, and its variance unknown."""
+    return all(part.units_with_rows for part in sample.parts or [sample])
 
 
 def _values_per_unit(stats: MetricStats, assigned_units: int) -> ValuesPerUnit:

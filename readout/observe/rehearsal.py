@@ -7,7 +7,7 @@ from pathlib import Path
 from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract
 from contracts.metrics.intervals import ControlAndCandidate
-from readout.decide.plan import PlanningInputs, ValuesPerUnit
+from readout.decide.plan import PlanningInputs, ValuesPerUnit, has_events
 from readout.observe.metrics.arrivals import ARRIVAL_RATE_WINDOW, units_per_day
 from readout.observe.metrics.samples import MetricSampler
 from readout.observe.metrics.usage import usage_of
@@ -85,7 +85,7 @@ def _measure_control(reader: SnapshotReader, history: ExperimentHistory, test: T
     calls = history.traffic.calls * test.contains(history.traffic.last)
     share_of_traffic = int(calls[history.traffic.is_variation(control)].sum()) / max(int(calls.sum()), 1)
     return PlanningInputs(
-        summaries={name: sample.adjusted for name, sample in samples.items() if sample.adjusted},
+        summaries={name: sample.adjusted for name, sample in samples.items() if sample.adjusted and has_events(sample)},
         units={},
         units_a_day=units_per_day(units, test) / (share_of_traffic or 1) or None,
         yields=_yields(contract, samples, cohorts),
