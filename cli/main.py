@@ -58,7 +58,7 @@ COMMAND_GROUPS: Final = {
     "On call": {
         "status": CommandEntry(".status", "status", "Show consumer lag, blockers and open signals."),
         "signals": CommandEntry(".signals.cli", "signals", "List incidents and their signals, or explain one."),
-        "signals ack": CommandEntry(".signals.cli", "acknowledge", "Acknowledge a severe issue that blocks a release."),
+        "signals ack": CommandEntry(".signals.cli", "acknowledge", "Acknowledge a severe issue, or answer a question."),
         "respond": CommandEntry(".respond", "respond", "Follow rollback signals: roll back, verify and notify."),
         "dlq": CommandEntry(".dlq.cli", "dlq_app", "List, show and replay dead letters."),
         "correct": CommandEntry(".correct", "correct", "Repair wrong numbers in outcomes that were accepted."),

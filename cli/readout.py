@@ -47,7 +47,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
     if saved and max_age:
         raise SettingsError("--from reads no lake; leave out --max-age")
     age_limit = parse_duration_option("--max-age", max_age, may_be_zero=True) if max_age else 0
-    observed = _read_saved(flag, saved) if saved else _read_lake(flag, experiment, age_limit)
+    observed = _read_saved(flag, saved) if saved else read_lake(flag, experiment, age_limit)
     result = compute(observed)
     trace_url = load().trace_url
 
@@ -73,7 +73,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
         console.print(render_readout(result, console.width, trace_url), crop=False)
 
 
-def _read_lake(flag: str, experiment: str | None, max_age: Duration) -> ObservedRelease:
+def read_lake(flag: str, experiment: str | None, max_age: Duration) -> ObservedRelease:
     """Read all records, or only the present if a stored comparison is at most `max_age` old."""
     from operations.readout_jobs.local_flag import local_flag_file  # noqa: PLC0415
     from operations.readout_jobs.reuse import find_comparison  # noqa: PLC0415

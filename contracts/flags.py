@@ -364,6 +364,7 @@ class Contract:
     assignment_unit: str | None = field(compare=False)
     eligible_segment: str | None = field(compare=False)
     exclusions: tuple[Exclusion, ...] = field(compare=False)
+    excluded_units: frozenset[str] = field(compare=False)
     attributes: tuple[str, ...] | None = field(compare=False)  # the attributes that facts keep; None keeps all
     variations: Mapping[str, Route] = field(compare=False)
     states: tuple[tuple[State, Instant], ...] = field(compare=False)  # (state, from), ascending
@@ -378,6 +379,11 @@ class Contract:
     def unit(self) -> str | None:
         """The assignment unit, normalised by `unit_kind`."""
         return unit_kind(self.assignment_unit) if self.assignment_unit else None
+
+    @property
+    def excludes_anyone(self) -> bool:
+        """Whether some exposures may take no part in the test."""
+        return bool(self.exclusions or self.excluded_units) or self.eligible_segment is not None
 
     @property
     def excluded_segments(self) -> list[str]:
@@ -617,6 +623,7 @@ def contract_of(document: FlagFile, text: str, file: str) -> Contract:
         assignment_unit=assignment.unit,
         eligible_segment=assignment.eligible_segment,
         exclusions=read_exclusions(assignment.exclusions),
+        excluded_units=frozenset(assignment.excluded_units),
         attributes=experiment.attributes if experiment else None,
         variations=routes,
         states=states,

@@ -176,6 +176,10 @@ class InfluentialUnit:
     """How many further influential units are left out together with this unit, and are included in `share`."""
     burst: datetime | None = None
     """When the few minutes began in which this unit got most of its total."""
+    further_values: Sequence[str] = ()
+    """The IDs of the further units."""
+    variation: str | None = None
+    """The variation in which the share is largest."""
 
     def __str__(self) -> str:
         return f"the {self.attribute or 'unit'} {self.value!r}" + (f" and {self.more} more" if self.more else "")
@@ -474,6 +478,17 @@ class ObservedSignal:
 
 
 @dataclass(frozen=True, slots=True)
+class AcknowledgedQuestion:
+    """A person's word that the stated rule is right for what a question was about, such as a large customer."""
+
+    subjects: Sequence[str]
+    detail: str
+    why: str
+    by: str
+    at: datetime
+
+
+@dataclass(frozen=True, slots=True)
 class StrayUnits:
     """The units that have the same number of `StrayRecords`."""
 
@@ -593,6 +608,7 @@ class ObservedRelease:
     losses: RecordLosses = RecordLosses()
     signals: Sequence[ObservedSignal] = ()
     """The newest first."""
+    acknowledged: Sequence[AcknowledgedQuestion] = ()
     chosen_later: Sequence[str] = ()
     """Metrics that were added or redefined after the first unit entered."""
     planned_end: datetime | None = None

@@ -162,6 +162,27 @@ class ReasonRow(Struct, frozen=True):
     metric: str | None
     text: str | None = None
     """The reason as a sentence; null for the verdict of a metric, whose row has the figures."""
+    question: str | None = None
+    """The ID of the open question with which the text ends."""
+
+
+class QuestionRow(Struct, frozen=True, kw_only=True):
+    """A question about the data whose answer can change a next step."""
+
+    id: str
+    text: str
+    detail: str
+    """What the data shows that allows two readings."""
+    results: Sequence[str]
+    """What the second reading shows."""
+    answers: tuple[str, str]
+    """What to do if so, and if not."""
+    variations: Sequence[str]
+    subjects: Sequence[str]
+    """Hashes of what `evidence signals ack` would confirm; empty if that command is no answer."""
+
+    def __str__(self) -> str:
+        return "{} If so, {}. If not, {}.".format(self.text, *self.answers)
 
 
 class ProofRow(Struct, frozen=True):
@@ -577,6 +598,7 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     """If a stored comparison from `as_of` was used: when signals, steps, rollbacks and the last hour were read."""
     is_outdated: bool = False
     """Whether that comparison predates an edit, a stage or a deletion. It then proposes no step."""
+    questions: Sequence[QuestionRow] = ()
 
     @property
     def now(self) -> datetime:

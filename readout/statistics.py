@@ -51,6 +51,9 @@ FAR_WORSE_LEVEL: Final = ConfidenceLevel(0.01)
 SPAN_LEVEL: Final = ConfidenceLevel(0.05)
 """The level of the effect on a single day or week. These intervals alone never hold a candidate."""
 
+CUSTOMER_LEVEL: Final = ConfidenceLevel(0.05)
+"""The level at which leaving out a large customer must lower an effect, before the readout asks about that customer."""
+
 ATTRITION_LEVEL: Final = ConfidenceLevel(0.1)
 """The level of the test whether one variation's units leave sooner.
 

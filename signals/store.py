@@ -15,7 +15,7 @@ import hashlib
 import json
 import re
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -84,6 +84,11 @@ class SignalStore:
         """Return the incidents of a flag, or of all flags, oldest first. Raises DamagedFile."""
         self._read(self._list(flag_key))
         return incidents_of(signal for signal in self.known() if flag_key in {None, signal.flag_key})
+
+    @property
+    def listed_files(self) -> Collection[str]:
+        """The names of all files in the signals' folder, as of the last call of `all`."""
+        return self._versions
 
     def with_incident_id(self, signal: Signal) -> Signal:
         """Return a signal with the ID of its incident among the known signals, without a request."""

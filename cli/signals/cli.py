@@ -11,6 +11,7 @@ import typer
 from cli.console import JsonOption, print_result, print_table, user_name, write_output_file
 from cli.progress import delayed_progress
 from cli.signals import terminal
+from cli.signals.questions import answer_question
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import Contract
 from contracts.text.formatting import count_of
@@ -78,14 +79,20 @@ def signals(
 
 def acknowledge(
     signal: Annotated[
-        str, typer.Argument(metavar="ID", help="The ID of an incident or a signal, or its first digits.")
+        str, typer.Argument(metavar="ID", help="The ID of an incident, a signal or a question, or its first digits.")
     ],
     why: Annotated[str, typer.Option(metavar="TEXT", help="Why the release may continue. Readouts show it.")],
+    flag: Annotated[
+        str | None, typer.Option(metavar="KEY", help="For a question: the flag whose readout asks it.")
+    ] = None,
 ) -> None:
     """Acknowledge a severe issue or an intended change of a model, so that it no longer blocks the release.
 
     An incident's ID acknowledges all its signals so far. A severe issue still blocks the release until its signal has
     ended.
+
+    With --flag, it answers a readout's question: what the readout has seen, such as a large customer, is real, and
+    counts in this experiment.
 
     The lake keeps the reason, the time and your user name. Do not put personal data into the reason.
     """
@@ -93,6 +100,11 @@ def acknowledge(
         raise SettingsError("--why is empty; say why the release may continue")
     storage = open_storage(load().lake)
     read_lake_id(storage)
+    acknowledgement = Acknowledgement(time=Clock().now(), why=safe_text(why.strip()), by=user_name())
+    if flag is not None:
+        answer_question(storage, flag, signal, acknowledgement)
+        return
+
     store = SignalStore(storage)
     incident, named_signal = _find_by_prefix(store.incidents(), signal)
     status = IncidentStatus(incident, store.reviews(incident.flag_key))
@@ -103,7 +115,6 @@ def acknowledge(
         print_result(_why_no_acknowledgement(status, named_signal))
         return
 
-    acknowledgement = Acknowledgement(time=Clock().now(), why=safe_text(why.strip()), by=user_name())
     for issue in selected:
         store.acknowledge(issue, acknowledgement)
         print_result(f"Acknowledged {issue.id}: {safe_text(issue.summary)}.")

@@ -299,6 +299,8 @@ def _fields(contract: Contract) -> dict[Path, Any]:
         fields["flag", "assignment", "unit"] = contract.unit
     if contract.exclusions:
         fields[_EXCLUSIONS] = [*sorted(contract.excluded_segments), *sorted(map(repr, contract.excluded_values))]
+    if contract.excluded_units:
+        fields["flag", "assignment", "excludedUnits"] = sorted(contract.excluded_units)
     return fields
 
 

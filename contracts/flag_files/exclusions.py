@@ -50,10 +50,11 @@ def read_exclusions(entries: Iterable[str | Mapping[str, Iterable[str | None]]])
 
 def exclusions_line(exclusions: Iterable[Exclusion]) -> str:
     """Return the line of a flag file for these exclusions, such as `exclusions: [staff, {plan: enterprise}]`."""
-    return f"exclusions: [{', '.join(map(_write_entry, dict.fromkeys(exclusions)))}]"
+    return f"exclusions: [{', '.join(map(write_entry, dict.fromkeys(exclusions)))}]"
 
 
-def _write_entry(exclusion: Exclusion) -> str:
+def write_entry(exclusion: Exclusion) -> str:
+    """Return a name, or a value of an attribute, as the entry of a list in a flag file."""
     if isinstance(exclusion, str):
         return _write_text(exclusion)
     return f"{{{_write_text(exclusion.attribute)}: {_write_text(exclusion.value)}}}"
@@ -100,3 +101,6 @@ ExclusionEntry = Annotated[
     Discriminator(lambda entry: "[attribute]" if isinstance(entry, dict) else "[segment]"),
 ]
 """The type of one entry of `exclusions`, as it is written in flag files."""
+
+ExcludedUnit = Annotated[str, BeforeValidator(as_text), WithJsonSchema({"type": ["string", "integer"]})]
+"""The type of one entry of `excludedUnits`. A number becomes text, as in the `unitId` of events."""

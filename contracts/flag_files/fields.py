@@ -15,7 +15,7 @@ from pydantic.alias_generators import to_camel
 
 from contracts.durations import DAY, Duration, DurationText
 from contracts.events import EventTime, Name
-from contracts.flag_files.exclusions import ExclusionEntry
+from contracts.flag_files.exclusions import ExcludedUnit, ExclusionEntry
 from contracts.metrics.aggregates import AGGREGATES, Aggregate, CallAggregate, aggregate_traits
 from contracts.metrics.conditions import WhereValue
 from contracts.metrics.margins import MarginField
@@ -116,6 +116,10 @@ class Assignment(_Block):
         (),
         description="Who does not take part: names in `segments`, or values of an attribute, as in "
         "`[staff, {plan: enterprise}]`. Facts of these units are marked `excluded_unit`.",
+    )
+    excluded_units: tuple[ExcludedUnit, ...] = Field(
+        (),
+        description="The IDs of single units that do not take part, such as a bot. See `exclusions`.",
     )
 
 

@@ -1,6 +1,6 @@
 """Says which guardrail events are findings, for rollback rules and readouts. Other events are checks that passed."""
 
-from typing import Final
+from typing import Final, Literal
 
 from contracts.flags import Contract
 
@@ -18,4 +18,9 @@ def min_finding_size(contract: Contract, guardrail: str | None) -> float:
 
 def low_value_answers(guardrail: str) -> str:
     """Return both answers to the `LOW_VALUE_QUESTION`."""
-    return f"If so, add findings: {{{guardrail}: severity}} to the flag. If not, add findings: {{{guardrail}: value}}"
+    return f"If so, {declare_findings(guardrail, 'severity')}. If not, {declare_findings(guardrail, 'value')}"
+
+
+def declare_findings(guardrail: str, decided_by: Literal["severity", "value"]) -> str:
+    """Return the edit that says what makes a check's event a finding."""
+    return f"add findings: {{{guardrail}: {decided_by}}} to the flag"

@@ -5,13 +5,13 @@ release: {internal: {role: employee}, canary: 5%, test: 14d, automatic: [canary,
 
 import re
 from collections.abc import Mapping
-from typing import Annotated, Final, Literal, get_args
+from typing import Annotated, Final, Literal, Self, get_args
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, WithJsonSchema
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, WithJsonSchema, model_validator
 from pydantic.alias_generators import to_camel
 
 from contracts.durations import DAY, Duration, DurationText
-from contracts.events import Name
+from contracts.events import EventTime, Name
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.wire.forms import as_text
 
@@ -77,6 +77,21 @@ Audience = Annotated[
 ]
 
 
+class OfflineTime(BaseModel):
+    """A time that is left out of the A/B test."""
+
+    model_config = ConfigDict(strict=True, frozen=True, extra="forbid")
+
+    from_: EventTime = Field(alias="from", description="When the time begins, with a time zone.")
+    until: EventTime = Field(description="When it ends.")
+
+    @model_validator(mode="after")
+    def _check_order(self) -> Self:
+        if self.until <= self.from_:
+            raise ValueError("must end after it begins; write an until that is later than from")
+        return self
+
+
 class ReleasePlan(BaseModel):
     """The steps of a release, and which of them need no approval."""
 
@@ -108,6 +123,9 @@ class ReleasePlan(BaseModel):
         (),
         description="The steps that need no approval once the readout proposes them: `internal`, `canary`, `ab`, "
         "`expand`, `exclude`, `stop` and `finish`.",
+    )
+    offline: tuple[OfflineTime, ...] = Field(
+        (), description="Times that are left out of the A/B test for all variations, such as an outage."
     )
 
     @property

@@ -21,7 +21,8 @@ from contracts.flag_files.fields import State
 from contracts.flags import Contract, load_contract
 from contracts.releases.commands import command
 from contracts.releases.history import ReleaseHistory
-from contracts.releases.plan import SHARE_DIGITS, STAGES, ReleasePlan, Stage
+from contracts.releases.offline_times import with_offline_times
+from contracts.releases.plan import SHARE_DIGITS, STAGES, OfflineTime, ReleasePlan, Stage
 from contracts.releases.steps import ADOPTED, EVERYONE, RouteParts, Split, Step, StepTerms, route_changes
 from contracts.times import MIN_TIME, format_time, to_microseconds
 from contracts.yaml.edits import add_exclusions, add_retired, dump_yaml, inline
@@ -248,7 +249,8 @@ class PlannedFlag:
         finish = self.history.finish
         steps = [step for step in self.history.attempt if finish is None or step.number <= finish.number]
         stages = {step.kind: step for step in reversed(self.history.measured_steps)}  # each stage as it began
-        experiment.insert(position, "states", _states([step for step in steps if step.kind in STATE_OF_STAGE]))
+        states = _states([step for step in steps if step.kind in STATE_OF_STAGE], self.plan.offline)
+        experiment.insert(position, "states", states)
         if end := self.test_end:
             if end.time() != time():
                 experiment.insert(position, "decisionTime", format_time(to_microseconds(end), "microseconds"))
@@ -311,7 +313,7 @@ def _route_parts(file: Contract, variation: str) -> RouteParts:
     return tuple(sorted(parts.items()))
 
 
-def _states(stages: Sequence[Step]) -> list[CommentedMap]:
+def _states(stages: Sequence[Step], offline: Sequence[OfflineTime]) -> list[CommentedMap]:
     """Return the entries of `states`. Their times ascend even if the clocks of the steps disagree.
 
     A pause is `offline`. Once a winner has all users again, its canary is a part of that pause.
@@ -326,12 +328,13 @@ def _states(stages: Sequence[Step]) -> list[CommentedMap]:
         if step is stages[-1] or not (step.returns_to and step.kind == "canary"):
             starts.append((STATE_OF_STAGE[step.kind], step.since or step.approved_at))
 
-    entries = []
+    ascending = []
     since = 0
     for state, start in starts:
         since = max(to_microseconds(start), since + 1)
-        entries.append(inline({"state": state, "from": format_time(since, "microseconds")}))
-    return entries
+        ascending.append((state, since))
+    states = with_offline_times(ascending, [(span.from_, span.until) for span in offline])
+    return [inline({"state": state, "from": format_time(since, "microseconds")}) for state, since in states]
 
 
 def _next_midnight(moment: datetime) -> datetime:

@@ -207,7 +207,7 @@ def _is_excluded(exposure: AuditedEvent, contract: Contract) -> bool:
     attributes = exposure.attributes or {}
     if any(attributes.get(excluded.attribute) == excluded.value for excluded in contract.excluded_values):
         return True
-    if any(name in contract.exclusions for name in segments):
+    if exposure.unit_id in contract.excluded_units or any(name in contract.exclusions for name in segments):
         return True
     return bool(segments) and contract.eligible_segment is not None and contract.eligible_segment not in segments
 

@@ -11,6 +11,7 @@ from operations.readout_jobs.freshness import FlagPresent, ReadoutInputs
 from operations.readout_jobs.stored import read_stored
 from readout.observe.release.checks import check_name
 from readout.observe.release.gate_results import gate_directory
+from signals.answers import answer_files
 from signals.responses import RollbackReader
 from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted
@@ -67,7 +68,7 @@ class ReadoutInputsReader:
             gate_count = sum(name.startswith(gate_directory(flag)) for name in gate_results)
             problem = health.hold_of(flag)
             present = FlagPresent(
-                signals=frozenset(signals[flag]),
+                signals=frozenset([*signals[flag], *answer_files(self._signals.listed_files, flag)]),
                 gate_count=gate_count if contract.offline_gate else 0,
                 plan=plans.get(flag),
                 guard_problem=problem.title if problem else None,

@@ -16,7 +16,9 @@ from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.omissions import find_metrics_sent_for_no
 from readout.decide.remedies import suggest_remedy
 from readout.decide.rows import metric_row, segment_row
-from readout.decide.second_readings import SecondReadings
+from readout.decide.second_readings import find_readings
+from readout.decide.second_readings.comparison_context import ComparisonContext
+from readout.decide.second_readings.reading import SecondReading
 from readout.decide.verdicts import MetricVerdict, VerdictContext, judge
 from readout.format import round_significant, to_second
 from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, StrayRecords, metrics_by_role
@@ -32,6 +34,8 @@ class CandidateAssessment:
     contract: Contract
     observed: ObservedRelease
     names: ControlAndCandidate[str]
+    presumes_best_answers: bool = False
+    """Whether each verdict is the best that an answer to its questions could give."""
 
     @property
     def stats(self) -> CandidateStats:
@@ -70,8 +74,11 @@ class CandidateAssessment:
         return next((metric for metric in self.deciding_metrics if metric.role == "primary"), None)
 
     @property
-    def second_readings(self) -> SecondReadings:
-        return SecondReadings(self.contract, self.observed, self.names)
+    def comparison_context(self) -> ComparisonContext:
+        return ComparisonContext(self.contract, self.observed, self.names)
+
+    def second_readings(self, metric: Metric | RatioMetric, stats: MetricStats) -> list[SecondReading]:
+        return find_readings(self.comparison_context, metric, stats)
 
     @property
     def is_concurrent(self) -> bool:
@@ -285,10 +292,11 @@ class CandidateAssessment:
             self.subgroup_context,
             has_unequal_refusals=self.has_unequal_refusals or self.count_relay_losses(metric) > 0,
             has_waited=entry_span > MAX_SOURCE_DELAY,
-            readings=self.second_readings.of_metric(metric, stats),
+            readings=self.second_readings(metric, stats),
         )
         final_criteria = self._final_criteria(metric) if self.has_final_analysis else None
-        return judge(metric, stats, self.criteria(metric), context, final_criteria)
+        verdict = judge(metric, stats, self.criteria(metric), context, final_criteria)
+        return verdict.at_best() if self.presumes_best_answers else verdict
 
     def _final_criteria(self, metric: Metric | RatioMetric) -> ComparisonCriteria:
         """Return the criteria that a metric must meet in the single analysis at the planned end of the test."""

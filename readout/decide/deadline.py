@@ -42,8 +42,8 @@ def are_estimates_within_margins(assessment: CandidateAssessment) -> bool:
             continue
         if not verdict.is_inconclusive or not _is_within_margin(verdict.comparison, metric):
             return False
-        for reading in assessment.second_readings.of_metric(metric, assessment.stats.metrics[metric.name]):
-            result = reading.judge(metric, assessment.criteria(metric))
+        for reading in assessment.second_readings(metric, assessment.stats.metrics[metric.name]):
+            result = reading.judge(assessment.criteria(metric))
             if (
                 result.finding
                 and result.comparison.has_enough

@@ -106,8 +106,9 @@ def reasons_of(assessment: CandidateAssessment, objections: Iterable[ReleaseObje
     name = assessment.names.candidate
     reasons = []
     for objection in objections:
+        question_id = objection.question.id if objection.question else None
         for metric in objection.metrics or _NO_METRIC:
-            reasons.append(ReasonRow(name, objection.rule, metric, str(objection)))  # noqa: PERF401 - reads better
+            reasons.append(ReasonRow(name, objection.rule, metric, str(objection), question_id))  # noqa: PERF401
     return reasons
 
 
@@ -181,7 +182,7 @@ class _Adviser:
         worse = [metric for metric in assessment.deciding_metrics if assessment.verdict(metric) == "worse"]
         contradicted = {name for objection in broken if objection.rule == "ids" for name in objection.metrics}
         questions = questions_beside(assessment, (metric for metric in worse if metric.name not in contradicted))
-        reasons = [*self._verdict_reasons(worse), *questions, *reasons_of(assessment, broken)]
+        reasons = [*self._verdict_reasons(worse), *reasons_of(assessment, [*questions, *broken])]
         if not reasons:
             return None
         if not assessment.stats.calls.is_running.candidate:
@@ -381,7 +382,8 @@ class _Adviser:
         if not self._has_gain:
             undecided.insert(0, primary)
             lost_gains = [metric for metric in self._withheld_gains if metric not in undecided]
-        blockers += [*self._verdict_reasons(undecided), *questions_beside(assessment, [*undecided, *lost_gains])]
+        blockers += self._verdict_reasons(undecided)
+        blockers += reasons_of(assessment, questions_beside(assessment, [*undecided, *lost_gains]))
         return [*blockers, *self._unmet_minimums(primary)]
 
     def _unmet_minimums(self, primary: Metric | RatioMetric) -> Iterator[ReasonRow]:

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from contracts.flag_files.model_names import model_name_fix
 from contracts.metrics.traits import PRICE_FIX, TOKENS_FIX
 from contracts.text.formatting import amount, share
+from readout.decide.question import Question
 from readout.format import capitalize_first, change, day, moment, plain, shortlist
 from readout.result import ReasonCode
 
@@ -149,7 +150,7 @@ class Cause(Enum):
     GAP = CauseWording("gap", "Records were lost during {share:share} of the time: see the SQL view gaps.")
     UNUSED_COLUMN = CauseWording("import", "{text}")
 
-    QUESTION = CauseWording("ambiguous", "{text}")
+    QUESTION = CauseWording("ambiguous", "{seen} {result}")
 
     # Data quality: values that all variations lack
     LOST_FIELD = CauseWording(
@@ -410,6 +411,10 @@ class ReleaseObjection:
     """A sentence that replaces the sentence of the cause."""
     code: ReasonCode | None = None
     """A reason code that replaces the code of the cause."""
+    question: Question | None = None
+    """The question whose answer ends the objection."""
+    may_be_harm: bool = False
+    """Whether an answer to that question may stop the candidate."""
 
     @property
     def rule(self) -> ReasonCode:
@@ -422,7 +427,9 @@ class ReleaseObjection:
         _, sentence, remedy = self.cause.value
         names = shortlist([*map(plain, self.metrics)])
         template = f"{sentence} {remedy}".rstrip()
-        return _StyledFormatter().format(template, metrics=names, model_name_fix=model_name_fix(), **self.figures)
+        return (
+            _StyledFormatter().format(template, metrics=names, model_name_fix=model_name_fix(), **self.figures).lstrip()
+        )
 
 
 class _StyledFormatter(Formatter):

@@ -22,6 +22,7 @@ from readout.decide.checks import check_rows, grade_evidence
 from readout.decide.decision import advise, most_urgent, prove, with_steps
 from readout.decide.explain.explanation import DELETED, OUTDATED
 from readout.decide.gate.first_step import FirstStep, first_step
+from readout.decide.open_questions import describe_acknowledged, find_decisive_doubts, list_questions, with_questions
 from readout.decide.outline import (
     build_outline,
     tested_routes,
@@ -36,7 +37,7 @@ from readout.decide.proofs.data_quality import (
 from readout.decide.proofs.hidden_harm import harm_row
 from readout.decide.proofs.model_calls import with_crossed_rates
 from readout.decide.proofs.proof import Proof
-from readout.decide.questions import describe_questions
+from readout.decide.questions import describe_doubts
 from readout.decide.release.proposal import with_release
 from readout.decide.winners import choose_winner
 from readout.format import describe_basis, shortlist, to_second
@@ -91,7 +92,7 @@ def _after_deletion(result: BaseReadout, observed: ObservedRelease) -> BaseReado
     if stops_harm or not has_ended:
         return result
 
-    unknown = with_steps(result, None, dict.fromkeys(result.next_steps))
+    unknown = with_steps(msgspec.structs.replace(result, questions=()), None, dict.fromkeys(result.next_steps))
     if isinstance(unknown, FullReadout):
         reasons = [ReasonRow(name, "deleted", None, DELETED) for name in result.next_steps]
         proofs = [
@@ -116,7 +117,8 @@ def _only_warnings(result: BaseReadout, observed: ObservedRelease) -> BaseReadou
         name: "pause" if signalled & {name, None} else None for name in result.next_steps
     }
     steps |= warnings
-    result = with_steps(result, most_urgent(steps.values()), steps)
+    questions = [question for question in result.questions if warnings.keys() & question.variations]
+    result = with_steps(msgspec.structs.replace(result, questions=questions), most_urgent(steps.values()), steps)
     if not isinstance(result, FullReadout):
         return msgspec.structs.replace(result, why_no_comparison=OUTDATED)
 
@@ -182,17 +184,24 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
 
     proofs = {}
     advice = {}
+    doubts = {}
     notes: list[str] = []
     for assessment in assessments:
         name = assessment.names.candidate
         proofs[name] = prove(assessment)
         advice[name] = advise(assessment, proofs[name])
+        doubts[name] = find_decisive_doubts(assessment, proofs[name], advice[name])
         proofs[name] = with_crossed_rates(assessment, proofs[name])
         notes += [*_describe_other_splits(assessment), *_describe_unweighted_units(assessment)]
         notes += [*describe_gaps(assessment), *describe_responses(assessment)]
-        notes += describe_questions(assessment, advice[name].reasons)
         notes += [*describe_omissions(assessment), *describe_strays(assessment)]
     advice = choose_winner(assessments, advice)
+
+    questions = list_questions(observed, doubts)
+    reasons = [reason for name in advice for reason in advice[name].reasons]
+    mentioned = {question.id for question in questions} | {reason.question for reason in reasons}
+    notes += chain(*(describe_doubts(assessment, mentioned) for assessment in assessments))
+    notes += describe_acknowledged(observed)
 
     # A dropped candidate keeps its result, but the headline is about the candidates that still run.
     running = [assessment for assessment in assessments if assessment.stats.calls.is_running.candidate]
@@ -214,10 +223,10 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     segments = [row for metric in metrics for assessment in assessments for row in assessment.segment_rows(metric)]
 
     outline = with_steps(outline, next_step, next_steps)
-    outline = msgspec.structs.replace(outline, notes=[*outline.notes, *dict.fromkeys(notes)])
+    outline = msgspec.structs.replace(outline, notes=[*outline.notes, *dict.fromkeys(notes)], questions=questions)
     return FullReadout(
         **msgspec.structs.asdict(outline),
-        reasons=[reason for name in advice for reason in advice[name].reasons],
+        reasons=[*with_questions(reasons, questions)],
         from_=to_second(observed.first_entry or observed.as_of),
         until=to_second(observed.last_entry or observed.as_of),
         data_until=observed.data_until and to_second(observed.data_until),

@@ -37,6 +37,7 @@ def metric_row(
 ) -> MetricRow:
     """Return the row of a metric; `outlook` has the fields that depend on the test as a whole."""
     comparison = verdict.comparison
+    reading = verdict.withheld_by
     coverage = stats.coverage
     control, candidate = comparison.pair
     has_lost_field = coverage.has_open_gap and coverage.lacks_field
@@ -61,8 +62,8 @@ def metric_row(
         contrast=stats.contrast,
         uncovered_units=coverage.uncovered_units,
         is_final=verdict.is_final,
-        cause=verdict.cause,
-        second_reading=reading.question.condition if (reading := verdict.withheld_by) else None,
+        cause=reading.cause if reading else verdict.cause,
+        second_reading=reading.question.condition if reading else None,
         missing_data_bias=finite_or_none(bias),
         quantile_of=metric.quantile_of,
         cuped_width=finite_or_none(comparison.cuped_width),

@@ -15,7 +15,7 @@ from readout.decide.comparison import ComparisonCriteria, IntervalFinding, Metri
 from readout.decide.early_events import has_early_events
 from readout.decide.missing_data import MissingData
 from readout.decide.omissions import Omission, find_omissions, find_only_answer
-from readout.decide.second_readings import SecondReading, SecondResult
+from readout.decide.second_readings.reading import SecondReading, SecondResult
 from readout.decide.silences import SilentSubgroup, find_silence
 from readout.observed import EMPTY_SAMPLE, MetricStats, SamplePair
 from readout.result import GOOD_VERDICTS, Verdict
@@ -43,9 +43,9 @@ VerdictCause = Literal[
     "diluted",
     "refusals",
     "uncapped",
+    "second_reading",
     "interval",
 ]
-"""The causes of a verdict, besides those of second readings."""
 
 _FINDINGS_WORST_FIRST: Final = get_args(IntervalFinding)
 
@@ -72,7 +72,7 @@ class MetricVerdict(NamedTuple):
     """A metric's verdict, its cause, and the comparison on which the verdict is based."""
 
     name: Verdict
-    cause: str
+    cause: VerdictCause
     comparison: MetricComparison
     is_final: bool = False
     """Whether the comparison is the final analysis."""
@@ -81,14 +81,14 @@ class MetricVerdict(NamedTuple):
     silence: SilentSubgroup | None = None
     """For the cause `stopped_source`: the segment or recent time in which the candidate has no events."""
     questions: Sequence[SecondResult] = ()
-    """The second readings that disagree with the comparison. The first is the `cause`, if any of them is."""
+    """The second readings that disagree with the comparison. For the cause `second_reading`, the first decides."""
     omission: Omission | None = None
     """For the causes `only_yes`, `only_no` and `never_zero`: the field; None if whole events are left out."""
 
     @property
     def withheld_by(self) -> SecondReading | None:
         """The second reading that has caused the verdict."""
-        return next((result.reading for result in self.questions if result.reading.cause == self.cause), None)
+        return self.questions[0].reading if self.cause == "second_reading" else None
 
     @property
     def possible_loss(self) -> float | None:
@@ -98,13 +98,24 @@ class MetricVerdict(NamedTuple):
     @property
     def is_inconclusive(self) -> bool:
         """Whether the verdict is open only because an interval is too wide."""
-        return self.cause in {"interval", "dominant"} and self._deciding_comparison.finding == "open"
+        return (self.cause == "interval" or self._lacks_some_units) and self._deciding_comparison.finding == "open"
+
+    def at_best(self) -> MetricVerdict:
+        """Return the best verdict that answers to the questions could give."""
+        if not self.questions:
+            return self
+        findings = [self.comparison.finding, *(result.finding or "open" for result in self.questions)]
+        return MetricVerdict(max(findings, key=_FINDINGS_WORST_FIRST.index), "interval", self.comparison, self.is_final)
+
+    @property
+    def _lacks_some_units(self) -> bool:
+        return self.withheld_by is not None and self.withheld_by.has_fewer_units
 
     @property
     def _deciding_comparison(self) -> MetricComparison:
         """The comparison without the dominant unit, if that caused the verdict; otherwise that of all units."""
         # A margin becomes absolute if control is near 0. Losses in different units cannot replace each other.
-        if self.cause == "dominant" and self.questions[0].comparison.margin == self.comparison.margin:
+        if self._lacks_some_units and self.questions[0].comparison.margin == self.comparison.margin:
             return self.questions[0].comparison
         return self.comparison
 
@@ -125,8 +136,7 @@ def judge(
     if stats.coverage.problem or sequential.name in {"better", "worse"}:
         return sequential
 
-    # The final samples already leave out periods with an undeclared split, so that reading is not repeated.
-    readings = [reading for reading in context.readings if reading.cause != "undeclared_split"]
+    readings = [reading for reading in context.readings if not reading.precedes_final_analysis]
     final_context = replace(context, readings=readings)
     final = _Analysis(metric, replace(stats, cap=None), stats.final, final_criteria, final_context).judge()
     is_more_conclusive = sequential.name == "open" or final.name in {"better", "worse"}
@@ -195,9 +205,9 @@ class _Analysis:
 
     def _check_recount(self) -> MetricVerdict | None:
         """Return `unfit` if only the recount of doubted IDs shows harm. Such IDs contradict their events."""
-        harmed = [result for result in self._results_of("doubted_ids") if result.finding == "worse"]
+        harmed = [result for result in self._results if result.reading.is_contradiction and result.finding == "worse"]
         if harmed and self._comparison.finding != "worse" and self.context.is_comparable:
-            return MetricVerdict("unfit", "doubted_ids", self._comparison, questions=self._worst_first(harmed))
+            return MetricVerdict("unfit", "second_reading", self._comparison, questions=self._worst_first(harmed))
         return None
 
     def _check_harm(self) -> MetricVerdict | None:
@@ -208,8 +218,9 @@ class _Analysis:
         """
         if self._comparison.finding != "worse" or not self.context.is_comparable:
             return None
-        if unharmed := [result for result in self._results_of("attrition") if result.finding != "worse"]:
-            return MetricVerdict("open", "attrition", self._comparison, questions=unharmed)
+        best_cases = (result for result in self._results if result.reading.has_missing_values)
+        if unharmed := [result for result in best_cases if result.finding != "worse"]:
+            return MetricVerdict("open", "second_reading", self._comparison, questions=unharmed)
         return self._interval_verdict()
 
     def _check_harm_without_cap(self) -> MetricVerdict | None:
@@ -313,7 +324,7 @@ class _Analysis:
             return None
         weakest, *_ = questions = self._worst_first(weaker)
         name: Verdict = "as_good" if weakest.finding == "as_good" else "open"
-        return MetricVerdict(name, weakest.reading.cause, self._comparison, questions=questions)
+        return MetricVerdict(name, "second_reading", self._comparison, questions=questions)
 
     def _interval_verdict(self) -> MetricVerdict:
         """Return the interval's finding, which is not good. It names the second readings that would be good."""
@@ -325,9 +336,6 @@ class _Analysis:
             return _FINDINGS_WORST_FIRST.index(result.finding), -(result.comparison.loss or 0)
 
         return sorted(results, key=merit)
-
-    def _results_of(self, cause: str) -> list[SecondResult]:
-        return [result for result in self._results if result.reading.cause == cause]
 
     def _verdict(self, name: Verdict, cause: VerdictCause) -> MetricVerdict:
         return MetricVerdict(name, cause, self._comparison)
@@ -347,5 +355,5 @@ class _Analysis:
     @cached_property
     def _results(self) -> list[SecondResult]:
         """The results of the second readings. Without a dominant unit, too few units may remain for any."""
-        results = (reading.judge(self.metric, self.criteria) for reading in self.context.readings)
-        return [result for result in results if result.comparison.has_enough or result.reading.cause != "dominant"]
+        results = (reading.judge(self.criteria) for reading in self.context.readings)
+        return [result for result in results if result.comparison.has_enough or not result.reading.has_fewer_units]

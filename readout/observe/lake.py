@@ -12,7 +12,7 @@ from readout.observe.metadata import FlagMetadata
 from readout.observe.present import add_present
 from readout.observe.refresh import ObservedComparison
 from readout.observe.release import timeline
-from readout.observe.release.signals import observe_signals
+from readout.observe.release.signals import observe_answers, observe_signals
 from readout.observe.saved import SavedCheckpoints
 from readout.observed import (
     ObservedRelease,
@@ -119,6 +119,7 @@ def _observe_experiment(
         untested=[*history.untested_candidates()],
         phase=history.phase_at(now_us),
         signals=[*observe_signals(reader, history, metadata, now_us)],
+        acknowledged=observe_answers(history, metadata),
         is_superseded=history.span.until != ALL_TIME.until,
         experiments=[*timeline.list_experiments(history, reader.flag.snapshot.time_limits[1])],
         imported=metadata.imported,

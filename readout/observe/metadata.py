@@ -3,9 +3,11 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from contracts.releases.history import newest_records
 from contracts.releases.steps import Step
+from signals.answers import QuestionAnswer, read_answers
 from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractRelease, ContractStore, releases_of
@@ -21,6 +23,7 @@ class FlagMetadata:
     signals: Sequence[Signal]
     """Oldest first."""
     reviews: Mapping[str, IssueReview]
+    answers: Sequence[QuestionAnswer]
     releases: Sequence[ContractRelease]
     steps: Sequence[Step]
     """The steps of its release plans that have changed the flag."""
@@ -42,6 +45,7 @@ class MetadataReader:
         self._imports = read_imports(storage)
         self._relay = read_relay_losses(storage)
         self._reviews = signals.reviews(only_flag)
+        self._read_answers = partial(read_answers, storage, signals.listed_files)
 
         self._signals = defaultdict[str, list[Signal]](list)
         for signal in signals.all(only_flag):
@@ -55,6 +59,7 @@ class MetadataReader:
         return FlagMetadata(
             signals=signals,
             reviews={signal.id: self._reviews[signal.id] for signal in signals if signal.id in self._reviews},
+            answers=self._read_answers(flag_key),
             releases=self._releases[flag_key],
             steps=[step for step in newest_records(self._steps.read(flag_key)) if step.is_taken],
             imported=import_findings(self._imports, flag_key),

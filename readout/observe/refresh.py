@@ -11,7 +11,7 @@ from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_microseconds
 from readout.observe.metadata import FlagMetadata
 from readout.observe.present import add_present
-from readout.observe.release.signals import observe_signals
+from readout.observe.release.signals import observe_answers, observe_signals
 from readout.observe.release.timeline import with_present_steps
 from readout.observed import CandidateStats, ObservedRelease
 from sinks.snapshot import list_snapshot
@@ -61,6 +61,7 @@ def refresh_present(lake: str, comparison: ObservedComparison, now: datetime) ->
                 refreshed_at=now.astimezone(UTC),
                 is_outdated=earlier.is_outdated or history.contract.text != earlier.contract,
                 signals=[*observe_signals(reader, history, metadata, to_microseconds(now))],
+                acknowledged=observe_answers(history, metadata),
                 timeline=with_present_steps(earlier.timeline, history, metadata.steps),
                 candidates={name: _with_present_traffic(earlier, name, history) for name in earlier.candidates},
             )

@@ -11,7 +11,7 @@ from rich.text import Text
 
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text, shorten
-from readout.decide.explain import gate_words, rollbacks, undecided
+from readout.decide.explain import gate_words, questions, rollbacks, undecided
 from readout.format import clock_time, day, format_value, metric_label, moment, plain, shortlist, trace_address
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, GateResult
 from readout.show import lineup, live_words, metric_words, release_words, undecided_words, words
@@ -32,7 +32,7 @@ _CASE_LENGTH: Final = 60
 def render_readout(readout: BaseReadout, width: int, trace_url: str | None = None) -> RenderableType:
     """Return the readout for a rich console of this width; `trace_url` is the pattern for the address of a trace."""
     paragraph, advice = words.advice(readout)
-    sections = [*_advice_table(advice)]
+    sections = [*_advice_table(advice), *_questions(readout)]
     if isinstance(readout, FullReadout) and (live_words.has_counted_values(readout) or not readout.provisional):
         sections += _comparison(readout, width)
     sections += [*_provisional_values(readout), *_right_now(readout)]
@@ -112,6 +112,18 @@ def _advice_table(advice: Sequence[words.AdviceRow]) -> Iterator[RenderableType]
             style = "bold red" if step in STOP_STEPS else "bold"
             table.add_row(Text(name, "bold"), Text(plain(step), style), Text(safe_text(reason)))
         yield table
+
+
+def _questions(readout: BaseReadout) -> Iterator[Text]:
+    """Yield each open question with its answers, on lines that are not wrapped, so that they can be copied."""
+    for question in readout.questions:
+        yield Text.assemble(
+            (f"Question: {question.text}\n", "bold yellow"), safe_text(questions.describe_question(question))
+        )
+        yes, no = map(safe_text, question.answers)
+        yield Text.assemble(("  Yes  ", "bold"), yes, ("\n  No   ", "bold"), no, no_wrap=True, overflow="ignore")
+    if readout.questions:
+        yield Text(safe_text(questions.describe_what_follows(readout)))
 
 
 def _right_now(readout: BaseReadout) -> Iterator[Table]:

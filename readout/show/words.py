@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from readout.decide.explain.explanation import (
     closing_remarks,
     is_guessed,
+    lead,
     manual_stop,
-    summary,
 )
 from readout.decide.explain.pauses import PauseKind, kind_of, stops_harm
 from readout.decide.explain.reasons import shared_reasons, variation_reasons
@@ -130,10 +130,10 @@ def advice(readout: BaseReadout) -> tuple[str, list[AdviceRow]]:
     There are no rows if the paragraph already gives all reasons.
     """
     if not isinstance(readout, FullReadout) or len(readout.next_steps) == 1 or is_guessed(readout):
-        return summary(readout), []
+        return lead(readout), []
 
     if leading_rollback(readout):
-        paragraph = summary(readout)
+        paragraph = lead(readout)
     else:
         paragraph = " ".join([*shared_reasons(readout), *closing_remarks(readout)])
     rows = [
@@ -233,6 +233,7 @@ def unexplained_proofs(readout: FullReadout) -> list[ProofRow]:
     """Return the proofs that need attention, unless the reasons for the next step already explain them."""
     paragraph, rows = advice(readout)
     said = " ".join([paragraph, *(row.why for row in rows)])
+    said += " ".join(reason.text or "" for reason in readout.reasons if reason.question)
 
     def is_explained(proof: ProofRow) -> bool:
         is_cause = proof.status == "broken" and readout.next_steps[proof.variation] in STOP_STEPS

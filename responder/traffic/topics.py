@@ -236,7 +236,8 @@ def _refused_exposure(record: Record, book: ContractBook) -> SeenExposure:
     return exposure._replace(
         event_time=names.event_time or exposure.published_at,
         unit_id=names.unit,
-        is_excluded=contract is not None and _names_exclusion(fields, contract),
+        is_excluded=contract is not None
+        and (names.unit in contract.excluded_units or _names_exclusion(fields, contract)),
     )
 
 

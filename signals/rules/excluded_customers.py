@@ -86,16 +86,19 @@ class ExcludedCustomersDetector(FailureRateDetector):
         return ""
 
     def units_sql(self, signal: Signal, value: str, rest: str = "", only: str = "") -> str:
-        without_exclusions = replace(self.contract, exclusions=(), eligible_segment=None)
-        of_all_users = FailureRateDetector(without_exclusions, self.name, self.rule)
+        of_all_users = FailureRateDetector(self._without_exclusions, self.name, self.rule)
         in_segment = is_excluded_sql(self._with_only_this_exclusion)
         return of_all_users.units_sql(signal, value, rest, f"{only} AND kind = 'exposure' AND {in_segment}")
 
     @property
+    def _without_exclusions(self) -> Contract:
+        return replace(self.contract, exclusions=(), excluded_units=frozenset(), eligible_segment=None)
+
+    @property
     def _with_only_this_exclusion(self) -> Contract:
         if self.exclusion is None:
-            return replace(self.contract, exclusions=())
-        return replace(self.contract, exclusions=(self.exclusion,), eligible_segment=None)
+            return replace(self._without_exclusions, eligible_segment=self.contract.eligible_segment)
+        return replace(self._without_exclusions, exclusions=(self.exclusion,))
 
 
 def watchers_of_exclusions(detector: Detector[Any]) -> list[ExcludedCustomersDetector]:

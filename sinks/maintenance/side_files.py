@@ -22,6 +22,8 @@ _FREE_TEXT_BY_FOLDER: Final[Mapping[str, frozenset[str]]] = {
             "value",
             "text",
             "detail",
+            "results",
+            "answers",
             "line",
             "notes",
             "problem",

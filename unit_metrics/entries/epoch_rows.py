@@ -143,6 +143,9 @@ class EpochConverter:
             for excluded in newest[contract.experiment_key].excluded_values:
                 values = DictionaryColumn.encode(map_lookup(rows["attributes"], excluded.attribute))
                 is_left_out |= is_of_version & values.where({excluded.value}.__contains__)
+            if excluded_units := newest[contract.experiment_key].excluded_units:
+                units = DictionaryColumn.encode(rows["unit_id"])
+                is_left_out |= is_of_version & units.where(excluded_units.__contains__)
 
         columns = {
             "unit": hash_ids(rows["unit_id"]),

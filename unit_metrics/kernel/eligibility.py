@@ -10,16 +10,17 @@ import pyarrow.compute as pc
 from contracts.flag_files.exclusions import AttributeValue, Exclusion
 from contracts.flags import Contract, unit_kind
 from sinks.formats.arrays import Booleans, DictionaryColumn, as_array, map_lookup
-from sinks.sql_text import literal
+from sinks.sql_text import literal, string_list
 
 
 def exclusion_columns(contract: Contract) -> set[str]:
     """Return the columns that `find_excluded` needs in addition to `segments`."""
-    return {"attributes"} if contract.excluded_values else set()
+    needs = {"attributes": contract.excluded_values, "unit_id": contract.excluded_units}
+    return {column for column, excluded in needs.items() if excluded}
 
 
 def find_excluded(contract: DictionaryColumn, exposures: pa.Table | pa.RecordBatch) -> Booleans:
-    """Return which exposures match an exclusion, or name segments but not the eligible segment."""
+    """Return which exposures are excluded, or name segments but not the eligible segment."""
     segments = as_array(exposures["segments"])
     row = pc.list_parent_indices(segments).to_numpy()
     named = contract.take(row).zip_with(DictionaryColumn.encode(segments.flatten()))
@@ -33,12 +34,15 @@ def find_excluded(contract: DictionaryColumn, exposures: pa.Table | pa.RecordBat
     for attribute in {excluded.attribute for version in contract.values for excluded in version.excluded_values}:
         values = DictionaryColumn.encode(map_lookup(exposures["attributes"], attribute))
         is_excluded |= contract.zip_with(values).where(partial(_excludes_value, attribute))
+    if any(version.excluded_units for version in contract.values):
+        units = contract.zip_with(DictionaryColumn.encode(exposures["unit_id"]))
+        is_excluded |= units.where(lambda contract, unit_id: unit_id in contract.excluded_units)
     return is_excluded
 
 
 def is_excluded(contract: Contract, events: pa.Table | pa.RecordBatch) -> Booleans:
     """Return `find_excluded` for events that all have the same contract."""
-    if not contract.exclusions and contract.eligible_segment is None:
+    if not contract.excludes_anyone:
         return np.zeros(len(events), bool)
     return find_excluded(DictionaryColumn(np.zeros(len(events), np.int64), [contract]), events)
 
@@ -60,6 +64,8 @@ def lacks_eligible_segment(contract: Contract, segments: Collection[str]) -> boo
 def is_excluded_sql(contract: Contract) -> str:
     """Return `find_excluded` as a condition on a row of `source.records`."""
     is_excluded = matches_sql(contract.exclusions)
+    if contract.excluded_units:
+        is_excluded += f" OR unit_id IN {string_list(sorted(contract.excluded_units))}"
     if contract.eligible_segment is not None:
         is_excluded += f" OR len(segments) > 0 AND NOT list_contains(segments, {literal(contract.eligible_segment)})"
     return f"({is_excluded}) IS TRUE"

@@ -7,7 +7,8 @@ from contracts.releases.commands import command
 from contracts.releases.steps import Step
 from contracts.releases.summaries import ReleaseSummary
 from contracts.text.formatting import amount, verb_for
-from readout.decide.explain.pauses import describe_accepted_prices, pause_headline
+from readout.decide.explain.pauses import describe_accepted_prices, pause_headline, stops_harm
+from readout.decide.explain.questions import ask_in_one_paragraph, describe_question, mention_questions
 from readout.decide.explain.reasons import reasons
 from readout.decide.explain.release_steps import (
     describe_approval,
@@ -77,13 +78,17 @@ def headline(readout: BaseReadout) -> str:
     if stopped and still_harmful:
         return _HEADLINES["pause"].format(join_names(still_harmful))
     is_finished = readout.release and readout.release.is_finished
-    return (
-        "Finished, but a rule has fired since" if is_finished else _describe_next_step(readout) + _name_winners(readout)
-    )
+    step = _describe_next_step(readout) + _name_winners(readout) + mention_questions(readout)
+    return "Finished, but a rule has fired since" if is_finished else step
 
 
 def summary(readout: BaseReadout) -> str:
-    """Explain the headline in one paragraph: the rollback that was made, or else the reasons for the next step."""
+    """Explain the headline in one paragraph, which ends with the open questions."""
+    return " ".join([lead(readout), *ask_in_one_paragraph(readout)]).strip()
+
+
+def lead(readout: BaseReadout) -> str:
+    """Explain the headline without the open questions: the rollback that was made, or the next step's reasons."""
     if problem := unapproved_traffic(readout):
         return problem.text
     if decided := decided_release(readout):
@@ -141,6 +146,8 @@ def brief(readout: BaseReadout) -> str:
         sentences = reasons(readout)
         if readout.next_step != "continue":
             sentences.sort(key=lambda sentence: sentence.endswith((*endings,)))
+        if readout.questions and not (sentences and stops_harm(readout)):
+            return f"{describe_question(readout.questions[0])} {readout.questions[0].text}"
         if sentences:
             return sentences[0]
     return summary(readout)
@@ -250,7 +257,7 @@ def _describe_waiting(readout: FullReadout) -> str:
         return "Wait for the last values"
     text = f"Continue {_CONTINUED[readout.compared_state]}"
     expected_at = expected_decision_time(readout)
-    if expected_at is None or expected_at == NEVER:
+    if expected_at is None or expected_at == NEVER or readout.questions:
         return text
     return f"{text} until about {future_day(expected_at, readout.as_of)}"
 

@@ -88,16 +88,17 @@ def explain_trade_off(readout: FullReadout, candidate: str) -> Iterator[str]:
 
     margins = join_names(f"margin: {smallest_margin(row) or '…'} for {row.name}" for row in prices)
     edit = f"write {margins} in {readout.decision.file or 'the flag file'}"
-    yield f"To accept that price, {edit}, and {_after_edit(readout)}. Otherwise keep {readout.control}."
+    then = "and run" if readout.imported else "and deploy it. Then run"
+    yield f"To accept that price, {edit}, {then} {next_command(readout)}. Otherwise keep {readout.control}."
 
 
-def _after_edit(readout: FullReadout) -> str:
-    """Say what turns an edit of the flag file into the next step."""
+def next_command(readout: BaseReadout) -> str:
+    """Return the command that turns an edit of the flag file into the next step."""
     if readout.imported:
-        return f"run {readout.imported.repeat_command or 'the import again'}"
+        return readout.imported.repeat_command or "the import again"
     if readout.release:
-        return f"deploy it. Then run {command('advance', readout.flag_key)}"
-    return f"deploy it. Then run {flag_command('readout', readout.flag_key)}"
+        return command("advance", readout.flag_key)
+    return flag_command("readout", readout.flag_key)
 
 
 def describe_accepted_prices(readout: FullReadout) -> list[str]:

@@ -10,6 +10,7 @@ from readout.result import (
     FullReadout,
     MetricRow,
     NextStep,
+    ReasonRow,
     looks_better,
     shown_difference,
 )
@@ -51,7 +52,7 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
 
     if kind_of(readout, name) == "trade_off":
         beside_prices = (
-            reason.text for reason in readout.reasons if (reason.variation, reason.rule) == (name, "worse")
+            reason.text for reason in _without_questions(readout) if (reason.variation, reason.rule) == (name, "worse")
         )
         return [*explain_trade_off(readout, name), *filter(None, beside_prices)]
     is_harmless_canary = readout.compared_state != "ab" and "worse" not in codes
@@ -88,7 +89,13 @@ def _explain_exclusion(advice: ExclusionAdvice | None) -> str:
 
 def _reason_texts(readout: FullReadout, name: str) -> list[str]:
     """Return the distinct sentences of a variation's reasons, in their order."""
-    return [*dict.fromkeys(reason.text for reason in readout.reasons if reason.variation == name and reason.text)]
+    own_reasons = (reason for reason in _without_questions(readout) if reason.variation == name)
+    return [*dict.fromkeys(reason.text for reason in own_reasons if reason.text)]
+
+
+def _without_questions(readout: FullReadout) -> list[ReasonRow]:
+    """Return the reasons that are no open question, since those stand apart."""
+    return [reason for reason in readout.reasons if not reason.question]
 
 
 def _describe_metrics(rows: Sequence[MetricRow], step: NextStep | None = None) -> Iterator[str]:

@@ -15,7 +15,8 @@ from readout.decide.objections import ReleaseObjection
 from readout.decide.proofs.answers import unusable_metric
 from readout.decide.proofs.model_calls import UNANSWERED
 from readout.decide.questions import ask
-from readout.decide.second_readings import SecondResult, describe_doubted_ids
+from readout.decide.second_readings.reading import SecondResult
+from readout.decide.second_readings.records import describe_doubted_ids
 from readout.observed import MetricStats
 from readout.statistics import CANARY_HARM_LEVEL
 
@@ -54,7 +55,8 @@ def describe_all_doubted_ids(assessment: CandidateAssessment) -> str:
 def _recounts(
     assessment: CandidateAssessment, metric: Metric | RatioMetric, stats: MetricStats, criteria: ComparisonCriteria
 ) -> list[SecondResult]:
-    return [reading.judge(metric, criteria) for reading in assessment.second_readings.with_ids_overruled(metric, stats)]
+    readings = assessment.second_readings(metric, stats)
+    return [reading.judge(criteria) for reading in readings if reading.is_contradiction]
 
 
 def _hidden_harm(

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 
 from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import Contract
-from contracts.metrics.findings import LOW_VALUE_QUESTION, low_value_answers
+from contracts.metrics.findings import LOW_VALUE_QUESTION, declare_findings
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.objections import Cause, ReleaseObjection
+from readout.decide.question import Question
 from readout.decide.questions import objection_of
-from readout.decide.second_readings import Question
 from readout.format import plain, shortlist, unit_name
 from readout.observed import SevereFindings
 from readout.statistics import ANY_RATES, ConfidenceLevel, effect_of, mean_bounds, proportions_differ
@@ -37,10 +37,11 @@ def ask_about_low_values(assessment: CandidateAssessment) -> Iterator[ReleaseObj
     holding = (values for values in all_values if _is_excess(values, level) or _would_fire(assessment.contract, values))
     for guardrail, values in {values.guardrails[0]: values for values in holding}.items():
         question = Question(
-            "findings",
-            "with its low values as findings",
             LOW_VALUE_QUESTION,
-            f"{low_value_answers(guardrail)}.",
+            yes=declare_findings(guardrail, "severity"),
+            no=declare_findings(guardrail, "value"),
+            condition="with its low values as findings",
+            rule="findings",
             seen=f"The check {guardrail} has events of several severities.",
         )
         yield objection_of(question, f"there are more: {_count_units(assessment, values)}")

@@ -14,6 +14,7 @@ from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.answers import answer_objections, summarise_answers
 from readout.decide.proofs.proof import Proof, against_control, share_metric
 from readout.decide.questions import objection_of
+from readout.decide.second_readings.calls import ask_about_handovers
 from readout.format import join_names, shortlist
 from readout.observed import EMPTY_SAMPLE, FAILURE_RATE, FALLBACK_RATE, MetricSample, value_or_zero
 from readout.statistics import single_mean_bounds
@@ -59,7 +60,7 @@ def with_one_failure_rate(proofs: Sequence[Proof]) -> list[Proof]:
     def reword(objection: ReleaseObjection) -> ReleaseObjection:
         nonlocal wording
         is_about_failures = objection.rule == "failures" or FAILURE_RATE in objection.metrics
-        if not is_about_failures or objection.cause == Cause.QUESTION:
+        if not is_about_failures or objection.question:
             return objection
         if not wording:
             wording = str(objection)
@@ -257,7 +258,7 @@ def _handover_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObj
         >= _lower_limit(assessment, rates.get("fallback", EMPTY_SAMPLE))
     ):
         rate = share(value_or_zero(with_handovers))
-        question = assessment.second_readings.handover_question()
+        question = ask_about_handovers(assessment.comparison_context)
         yield objection_of(question, f"{assessment.names.candidate}'s fallback rate is {rate}")
 
 

@@ -211,7 +211,8 @@ def _is_automatic(flag: PlannedFlag, kind: StepKind) -> bool:
 def _is_owners_choice(readout: BaseReadout) -> bool:
     """Return whether a test has ended without showing that the candidate has lost."""
     reasons = readout.reasons if isinstance(readout, FullReadout) else ()
-    return any(reason.rule in {"open_guardrail", "undecided"} for reason in reasons)
+    awaits_answer = readout.next_step == "keep_control" and bool(readout.questions)
+    return awaits_answer or any(reason.rule in {"open_guardrail", "undecided"} for reason in reasons)
 
 
 def _harmed_segments(readout: BaseReadout) -> list[AttributeValue]:

@@ -14,6 +14,7 @@ from typing import Final, Literal, NamedTuple
 import numpy as np
 
 from contracts.flags import Metric, RatioMetric
+from contracts.metrics.intervals import ControlAndCandidate
 from readout.observe.metrics.bursts import find_burst
 from readout.observe.metrics.large_shares import (
     IdColumn,
@@ -40,15 +41,15 @@ _ID_NAME: Final = re.compile(
 _MAX_VALUES_PER_ATTRIBUTE: Final = 4
 """How many IDs of one attribute are checked. The absence of the attribute may take one of these places."""
 
-_ID_BY_HASH: Final = """
-    SELECT name
+_IDS_BY_HASH: Final = """
+    SELECT DISTINCT hash(name), name
     FROM (
         SELECT if($attribute IS NULL, unit_id, source.value_of(attributes, $attribute)) AS name
         FROM source.records
         WHERE flag_key = $flag_key AND kind = 'exposure'
     )
-    WHERE hash(name) = $hash::UBIGINT
-    LIMIT 1
+    WHERE list_contains($hashes::UBIGINT[], hash(name))
+    LIMIT $count
 """
 
 _UNIT_COLUMN: Final = IdColumn("unit", "")
@@ -60,12 +61,12 @@ class _Contributor(NamedTuple):
     """An `InfluentialUnit`, before the metric is measured without it."""
 
     attribute: str | None
-    value: str
-    share: float
+    values: Sequence[str]
+    shares: ControlAndCandidate[float]
     whole: _Whole
     column: IdColumn
     keys: Sequence[IdKey]
-    """The IDs to leave out. `value` names the first."""
+    """The IDs to leave out, which `values` names."""
 
 
 @dataclass(frozen=True)
@@ -84,11 +85,11 @@ class InfluenceFinder:
             contributors += [*self._heavy_units(whole, shares), *self._customers(whole, shares)]
 
         groups = self._influential_groups(sampler) if metric.role == "primary" else ()
-        return [*(self._with_burst(each, metric) for each in _measure_without(sampler, contributors)), *groups]
+        return [*(self._with_burst(each, metric) for each in self._measure_without(sampler, contributors)), *groups]
 
     def of_units(self, sampler: MetricSampler) -> list[InfluentialUnit]:
         """Return only the customers with a large share of the units, for a rate in which each unit counts once."""
-        return _measure_without(sampler, self._large_customers)
+        return self._measure_without(sampler, self._large_customers)
 
     def _with_burst(self, influential: InfluentialUnit, metric: Metric | RatioMetric) -> InfluentialUnit:
         is_one_unit = influential.attribute is None and not influential.more
@@ -105,14 +106,15 @@ class InfluenceFinder:
         for column, of_column in groupby(self._large_customers, lambda customer: customer.column):
             customers = [*of_column]
             keys = [key for customer in customers for key in customer.keys]
-            share = self._unit_shares.combined_share(column, keys)
-            is_minority = 2 * share < 1
+            shares = self._unit_shares.combined_shares(column, keys)
+            is_minority = 2 * max(shares) < 1
             if len(customers) > 1 and is_minority:
                 everyone, others = sampler.pairs([all_units, without_ids(column, keys)])
                 whole_effect = _effect(everyone)
                 causes_most_of_effect = whole_effect != 0 and 2 * _effect(others) / whole_effect < 1
                 if causes_most_of_effect:
-                    yield _as_influential(customers[0]._replace(share=share, keys=keys), others)
+                    values = [value for customer in customers for value in customer.values]
+                    yield self._as_influential(customers[0]._replace(values=values, shares=shares), others)
 
     @cached_property
     def _large_customers(self) -> list[_Contributor]:
@@ -140,27 +142,52 @@ class InfluenceFinder:
                 # An integer is the hash of an ID. None stands for the units that lack the attribute.
                 name = self.look_up_id(column.attribute, key) if isinstance(key, int) else key
                 if name is not None:
-                    share = shares.combined_share(column, [key])
-                    yield _Contributor(column.attribute, name, share, whole, column, [key])
+                    yield _Contributor(
+                        column.attribute, [name], shares.combined_shares(column, [key]), whole, column, [key]
+                    )
 
     def _heavy_units(self, whole: _Whole, shares: LargeShares) -> Iterator[_Contributor]:
         """Yield the heaviest unit, grouped with all other influential units, because there may be several bots."""
         if keys := shares.influential_keys(_UNIT_COLUMN):
             attribute = self.cohort.query.unit
-            heaviest_hash = int(keys[0] or 0)  # all keys of this column are hashes
-            name = self.look_up_id(attribute, heaviest_hash) or ""
-            share = shares.combined_share(_UNIT_COLUMN, keys)
-            yield _Contributor(attribute, name, share, whole, _UNIT_COLUMN, keys)
+            names = self._look_up_ids(attribute, [int(key or 0) for key in keys])  # all keys of this column are hashes
+            yield _Contributor(attribute, names, shares.combined_shares(_UNIT_COLUMN, keys), whole, _UNIT_COLUMN, keys)
 
     def look_up_id(self, attribute: str | None, hashed: int) -> str | None:
-        """Look up the ID that has this hash; None for 0, which stands for no ID. Entries store only hashes."""
-        if not hashed:
-            return None
-        if (attribute, hashed) not in self._names:
-            parameters = {"flag_key": self.population.history.contract.flag_key, "attribute": attribute, "hash": hashed}
-            rows = self.population.reader.query(_ID_BY_HASH, parameters)
-            self._names[attribute, hashed] = rows[0][0] if rows else "(deleted)"
-        return self._names[attribute, hashed]
+        """Look up the ID that has this hash; None for 0, which stands for no ID."""
+        return self._look_up_ids(attribute, [hashed])[0] if hashed else None
+
+    def _look_up_ids(self, attribute: str | None, hashes: Sequence[int]) -> list[str]:
+        """Look up the IDs that have these hashes, in one pass over the lake. Entries store only hashes."""
+        if unknown := [hashed for hashed in hashes if (attribute, hashed) not in self._names]:
+            flag_key = self.population.history.contract.flag_key
+            parameters = {"flag_key": flag_key, "attribute": attribute, "hashes": unknown, "count": len(unknown)}
+            names = {row[0]: row[1] for row in self.population.reader.query(_IDS_BY_HASH, parameters)}
+            self._names.update({(attribute, hashed): names.get(hashed, "(deleted)") for hashed in unknown})
+        return [self._names[attribute, hashed] for hashed in hashes]
+
+    def _measure_without(self, sampler: MetricSampler, contributors: Sequence[_Contributor]) -> list[InfluentialUnit]:
+        """Measure the metric without each contributor. A contributor that is listed twice is measured once."""
+        distinct: dict[tuple[str | None, ...], _Contributor] = {}
+        for contributor in contributors:
+            distinct.setdefault((contributor.attribute, *contributor.values), contributor)
+        pairs = sampler.pairs([without_ids(contributor.column, contributor.keys) for contributor in distinct.values()])
+        return [*map(self._as_influential, distinct.values(), pairs, strict=True)]
+
+    def _as_influential(self, contributor: _Contributor, others: SamplePair) -> InfluentialUnit:
+        value, *further = contributor.values
+        share = max(contributor.shares)
+        variation = self.cohort.names[contributor.shares.index(share)]
+        return InfluentialUnit(
+            contributor.attribute,
+            value,
+            share,
+            contributor.whole,
+            others,
+            more=len(further),
+            further_values=further,
+            variation=variation,
+        )
 
 
 def _amounts_of(metric: Metric | RatioMetric, values: ReadValues) -> Iterator[tuple[_Whole, ReadAmounts]]:
@@ -177,22 +204,6 @@ def _amounts_of(metric: Metric | RatioMetric, values: ReadValues) -> Iterator[tu
         yield "total", sizes
     if metric.kind not in {"proportion", "quantile"}:
         yield "total", partial(_due_amounts, read_values=values, of_sizes=False)
-
-
-def _measure_without(sampler: MetricSampler, contributors: Sequence[_Contributor]) -> list[InfluentialUnit]:
-    """Measure the metric without each contributor. A contributor that is listed twice is measured once."""
-    distinct: dict[tuple[str | None, str, int], _Contributor] = {}
-    for contributor in contributors:
-        distinct.setdefault((contributor.attribute, contributor.value, len(contributor.keys)), contributor)
-    pairs = sampler.pairs([without_ids(contributor.column, contributor.keys) for contributor in distinct.values()])
-    return [*map(_as_influential, distinct.values(), pairs, strict=True)]
-
-
-def _as_influential(contributor: _Contributor, others: SamplePair) -> InfluentialUnit:
-    further_ids = len(contributor.keys) - 1
-    return InfluentialUnit(
-        contributor.attribute, contributor.value, contributor.share, contributor.whole, others, further_ids
-    )
 
 
 def _effect(pair: SamplePair) -> float:

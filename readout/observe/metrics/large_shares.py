@@ -82,10 +82,10 @@ class LargeShares:
         # Rounding keeps equal shares in the same order, in whichever order the tasks have added them up.
         return sorted(keys, key=lambda key: (-round(shares[key], 12), str(key)))
 
-    def combined_share(self, column: IdColumn, keys: Sequence[IdKey]) -> float:
-        """Return the share of these IDs together, in the variation where that share is largest."""
+    def combined_shares(self, column: IdColumn, keys: Sequence[IdKey]) -> ControlAndCandidate[float]:
+        """Return the share of these IDs together, in each variation."""
         pairs = [self.by_id[column, key] for key in keys]
-        return max(sum(pair.control for pair in pairs), sum(pair.candidate for pair in pairs))
+        return ControlAndCandidate(sum(pair.control for pair in pairs), sum(pair.candidate for pair in pairs))
 
 
 def find_large_shares(cohort: Cohort, amounts: ReadAmounts, columns: Sequence[IdColumn]) -> LargeShares:

@@ -1,4 +1,4 @@
-"""Selects the rollback signals that concern an experiment."""
+"""Selects the rollback signals and the acknowledgements that concern an experiment."""
 
 from collections.abc import Iterator
 
@@ -20,6 +20,7 @@ from readout.observe.metadata import FlagMetadata
 from readout.observed import (
     FAILURE_RATE,
     FALLBACK_RATE,
+    AcknowledgedQuestion,
     ObservedSignal,
 )
 from signals.signal import Signal
@@ -62,6 +63,15 @@ def observe_signals(
                 unusual=signal.unusual,
                 subject=_subject(history.contract.rollback_rules.get(signal.rule)),
             )
+
+
+def observe_answers(history: ExperimentHistory, metadata: FlagMetadata) -> list[AcknowledgedQuestion]:
+    """Return the questions of this experiment that a person has answered with `evidence signals ack`."""
+    return [
+        AcknowledgedQuestion(answer.subjects, answer.detail, answer.why, answer.by, to_second(to_datetime(answer.time)))
+        for answer in metadata.answers
+        if answer.experiment_key == history.contract.experiment_key
+    ]
 
 
 def _holds_release(

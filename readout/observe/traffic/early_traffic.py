@@ -60,7 +60,7 @@ def find_early_traffic(
 def has_eligible_users(reader: SnapshotReader, history: ExperimentHistory, variation: str, span: TimeSpan) -> bool:
     """Return whether a variation's calls in a span may include a user whom the flag file does not exclude."""
     contract = history.contract
-    excludes_users = contract.exclusions or contract.eligible_segment
+    excludes_users = contract.excludes_anyone
     lacks_events = span.since < history.traffic.events_since
     if not excludes_users or lacks_events:
         return True

@@ -31,6 +31,8 @@ _VALUES: Final = """
 
 def describe_exclusions(reader: SnapshotReader, history: ExperimentHistory) -> Iterator[str]:
     """Say for which segments the result does not hold, and which exclusions leave nobody out."""
+    if units := history.contract.excluded_units:
+        yield f"Units excluded from the analysis: {shortlist([*map(repr, sorted(units))])}."
     exclusions = history.contract.exclusions
     if not exclusions:
         return

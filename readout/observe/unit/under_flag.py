@@ -108,6 +108,9 @@ def _with_cause(result: UnitUnderFlag, unit_rows: UnitRows, entry: UnitEntry) ->
 
     The unit's last exposure in the compared phase decides, or else its last exposure.
     """
+    if not entry.attribute and entry.unit_id in entry.population.history.contract.excluded_units:
+        return msgspec.structs.replace(result, why="the flag file lists it in excludedUnits")
+
     counted = [row for row in unit_rows.records if row["kind"] == "exposure" and row["is_counted"]]
     # Only facts have the attributes of deleted exposures, and of the formats 1 and 2, which had no `assignment_unit`.
     stored = [row for row in counted if row["assignment_unit"]]

@@ -21,12 +21,18 @@ _WITHOUT_ARGUMENT: Final = (
     "|correct|doctor|forget|relay|respond|signals|status|verify|worker"
 )
 
+_EDIT: Final = (
+    r"(?<=\b[Aa]dd ).+?(?= to the list \S+\.\w)|(?<= to the list )\w+(?:\.\w+)+"
+    r"|\b(?:aggregate|bills|cuped|findings|kind|missing|models|states|values): (?:\{.*?\}|\[.*?\]|\w+)"
+)
+"""An edit of a flag file, as the answers to questions write it."""
+
 _CODE: Final = re.compile(
     rf"(evidence (?:{_WITH_ARGUMENT}){_OPTIONS}(?: --)? {_WORD}(?: FILE)?{_OPTIONS}"
     rf"|evidence import --local(?: {_WORD})+? --flag={_WORD}"
     rf"|evidence (?:{_WITHOUT_ARGUMENT})\b{_OPTIONS}"
     rf"|(?<!\S){_OPTION}"
-    r"|\bmargin: [\d.e-]*[\d%]|(?<!\S)\S+\.ya?ml\b)"
+    rf"|{_EDIT}|\bmargin: [\d.e-]*[\d%]|(?<!\S)\S+\.ya?ml\b)"
 )
 
 

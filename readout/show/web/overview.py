@@ -10,6 +10,7 @@ from contracts.durations import Instant
 from readout.dead_letter_result import DeadLetterCount
 from readout.decide.explain import explanation
 from readout.decide.explain.pauses import PauseKind, pause_kind, stops_harm
+from readout.decide.explain.questions import count_open_questions
 from readout.decide.explain.rollbacks import leading_rollback
 from readout.decide.explain.undecided import far_worse
 from readout.result import BaseReadout
@@ -83,6 +84,7 @@ class FlagRow:
     step: str | None = None
     """The next step in words, if the headline reports harm instead."""
     pause_kind: PauseKind | None = None
+    open_questions: int = 0
 
     @property
     def has_unstopped_harm(self) -> bool:
@@ -100,7 +102,7 @@ class FlagRow:
         """Whether a person should look at the flag: it shows harm, cannot be read, or has a step other than waiting."""
         shows_harm = bool(self.signals or self.incidents or self.rollback or self.far_worse or self.is_harmful)
         has_step = self.awaits_approval or (self.proposal or self.next_step) not in {"continue", None}
-        return shows_harm or has_step or self.status == "unreadable"
+        return shows_harm or has_step or bool(self.open_questions) or self.status == "unreadable"
 
 
 def summarize(readout: BaseReadout) -> FlagRow:
@@ -128,6 +130,7 @@ def summarize(readout: BaseReadout) -> FlagRow:
         awaits_approval=bool(readout.release and readout.release.awaiting_approval),
         step=_step_against(harm, readout) if harm else None,
         pause_kind=None if explanation.unapproved_traffic(readout) else pause_kind(readout),
+        open_questions=count_open_questions(readout),
     )
 
 

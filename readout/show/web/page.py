@@ -10,7 +10,7 @@ from jinja2 import Environment
 from markupsafe import Markup
 
 from contracts.flags import ROUTE_DIMENSIONS
-from readout.decide.explain import explanation, gate_words, rollbacks, undecided
+from readout.decide.explain import explanation, gate_words, questions, rollbacks, undecided
 from readout.observed import INCIDENTS
 from readout.result import BaseReadout, FullReadout, MetricRow
 from readout.show import evidence_words, lineup, live_words, metric_words, release_words, undecided_words, words
@@ -61,6 +61,7 @@ def page(
         "undecided_words": undecided_words,
         "undecided": undecided,
         "rollbacks": rollbacks,
+        "questions": questions,
         "live_words": live_words,
         "release_words": release_words,
         "linked": partial(with_links, flag_key=readout.flag_key, home=home),

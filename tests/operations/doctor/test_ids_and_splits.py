@@ -10,7 +10,7 @@ from contracts.flags import load_contract
 from contracts.times import format_time
 from contracts.wire.markers import VERSION_MARKER
 from operations.doctor.findings import NotChecked, PassedCheck
-from readout.decide.second_readings import DIFFERING_COPIES_FIX
+from readout.decide.second_readings.records import GIVE_OWN_IDS, PUBLISH_AS_CORRECTIONS
 from tests.support import ROOT
 from tests.support.doctor_traffic import BEGIN, HOUR, Sent, examined, topics_of
 
@@ -109,7 +109,7 @@ def test_a_correction_without_an_id_needs_its_originals_time(delay, details):
 
 def test_the_readout_names_the_same_fix_for_differing_copies():
     advice = tomllib.loads((ROOT / "operations/doctor/findings.toml").read_text())["reused_event_id"]
-    assert advice["fix"].startswith(f"Are they corrections? {DIFFERING_COPIES_FIX}")
+    assert advice["fix"].startswith(f"Are they corrections? If so, {PUBLISH_AS_CORRECTIONS}. If not, {GIVE_OWN_IDS}")
 
 
 def assigned(rules, units=600):
