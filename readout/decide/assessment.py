@@ -225,6 +225,7 @@ class CandidateAssessment:
             is_comparable=self.is_comparable,
             has_minimum_units=self.unit_deficit is None,
             is_guessed=imported is not None and bool(imported.open_questions),
+            is_single_look=imported is not None and imported.single_look,
             sent_for_no=find_metrics_sent_for_no(self.contract.all_metrics, self.stats.metrics),
         )
 
@@ -275,9 +276,14 @@ class CandidateAssessment:
         return lost if lost > MAX_MISSING_SHARE * read else 0
 
     def criteria(self, metric: Metric | RatioMetric) -> ComparisonCriteria:
-        """Return the criteria that a metric must meet in the sequential test."""
+        """Return the criteria that a metric must meet in the sequential test.
+
+        A metric that decides nothing has no final analysis, so with a single look it gets a fixed-horizon level here.
+        """
+        level = self.budget.metric(metric.role)
+        is_fixed = metric.role == "other" and self.subgroup_context.is_single_look
         return ComparisonCriteria(
-            level=self.budget.metric(metric.role),
+            level=replace(level, tuned_to=None) if is_fixed else level,
             limit=self.budget.guardrail_limit if metric.role == "guardrail" else None,
             contrast=self.stats.metrics[metric.name].contrast,
             exposed=self._exposed_shares,

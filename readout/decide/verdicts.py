@@ -62,6 +62,8 @@ class VerdictContext:
     """Whether units have been entering for longer than `MAX_SOURCE_DELAY`."""
     is_guessed: bool = False
     """Whether an import has guessed which variation is control, or what a metric means."""
+    is_single_look: bool = False
+    """Whether the test is analysed only once, so that its final analysis has all units."""
     sent_for_no: frozenset[str] = frozenset()
     """The names of the metrics whose event is sent for both answers."""
     readings: Sequence[SecondReading] = ()
@@ -127,20 +129,27 @@ def judge(
     context: VerdictContext = VerdictContext(),
     final_criteria: ComparisonCriteria | None = None,
 ) -> MetricVerdict:
-    """Judge a metric by the sequential test, or by the final analysis if that is due and is more conclusive."""
+    """Judge a metric by the sequential test, or by the final analysis if that is due and is more conclusive.
+
+    A test with a single look shows its final analysis also if the sequential test has decided, unless that hides harm.
+    """
     # Show no values for an unusable source: its few matching rows, and the default zeros, would mislead.
     pair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE) if stats.coverage.problem else stats.overall
     sequential = _Analysis(metric, stats, pair, criteria, context).judge()
     if final_criteria is None or stats.final is None:
         return sequential
-    if stats.coverage.problem or sequential.name in {"better", "worse"}:
+    if stats.coverage.problem or (sequential.name in {"better", "worse"} and not context.is_single_look):
         return sequential
 
     readings = [reading for reading in context.readings if not reading.precedes_final_analysis]
     final_context = replace(context, readings=readings)
-    final = _Analysis(metric, replace(stats, cap=None), stats.final, final_criteria, final_context).judge()
-    is_more_conclusive = sequential.name == "open" or final.name in {"better", "worse"}
-    return final._replace(is_final=True) if is_more_conclusive else sequential
+    final_stats = stats if context.is_single_look else replace(stats, cap=None)  # `cap` describes all units
+    final = _Analysis(metric, final_stats, stats.final, final_criteria, final_context).judge()
+    if context.is_single_look:
+        shows_final = sequential.name != "worse" or final.name == "worse"
+    else:
+        shows_final = sequential.name == "open" or final.name in {"better", "worse"}
+    return final._replace(is_final=True) if shows_final else sequential
 
 
 @dataclass(frozen=True)
