@@ -14,7 +14,12 @@ export interface RequestNames {
   traceId?: Id;
 }
 
+/** The option by which a run without an assignment marks its feedback, which then counts for no flag. */
+export const UNASSIGNED = Symbol("unassigned");
+
 export interface EventOptions extends RequestNames {
+  /** Set by runs. */
+  [UNASSIGNED]?: boolean;
   /** The event time. Default: now. */
   at?: Date;
   /** With an ID, an event that is recorded twice counts once. */
@@ -98,7 +103,7 @@ export function outcome(
 ): Message {
   const values = Object.entries(metrics ?? {}).filter(([name, value]) => optional(report, () => isMetric(name, value)));
   const valid = validOptions(options, report);
-  const fields = { ...Object.fromEntries(values), ...versionField(options?.version, valid) };
+  const fields = { ...Object.fromEntries(values), ...versionField(options?.version, valid), ...markField(options) };
   return encode("outcome", unit, event, { ...valid, eventId: valid.eventId ?? newId }, fields, report);
 }
 
@@ -150,6 +155,10 @@ function versionField(version: number | undefined, { eventId, at }: EventOptions
   return { "evidence.version": version };
 }
 
+function markField(options: EventOptions): object {
+  return options?.[UNASSIGNED] ? { attributes: { "evidence.unassigned": "true" } } : {};
+}
+
 /** Names the route that has answered a request without an assignment. */
 export function heartbeat(flagKey: string, route: Record<string, string>, report: Report): Message {
   return encode("outcome", `flag:${flagKey}`, "ai_heartbeat", {}, { attributes: unlessEmpty(route) }, report);
@@ -187,6 +196,7 @@ export function guardrail(
     value,
     severity,
     confirmed: isConfirmedValid ? confirmed : undefined,
+    ...markField(options),
   };
   const valid = validOptions(options, report);
   return encode("guardrail", unit, "ai_guardrail", { ...valid, eventId: valid.eventId ?? newId }, fields, report);

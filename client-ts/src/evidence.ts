@@ -110,6 +110,7 @@ export class Evidence {
       if (missing) this.#recordUndecided(undecided.length < missing ? [] : undecided, request);
     });
     const ids = new RunIds(this.#requestIds, request, assignments, options, this.#reportOdd);
+    if (assignments.some(Boolean)) request.nesting.noteAssignment();
     this.#open.add(request);
     unfinished.requests.add(request);
     this.#keepRunning(request);

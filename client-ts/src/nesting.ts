@@ -14,6 +14,18 @@ export class Nesting {
   readonly #outerRuns = (enclosing.getStore() ?? []).filter((run) => run.#innerCalls).slice(-MAX_DEPTH);
   /** The latest calls that inner runs have published, each with its run's event ID and its step, as in `317c/2`. */
   #innerCalls?: { reply: Reply; name: string }[] = [];
+  #isAssigned = false;
+  #containsAssignedRun = false;
+
+  /** Whether a run inside or around this run has an assignment, so that its variation shapes the result. */
+  get sharesAssignedRequest(): boolean {
+    return this.#containsAssignedRun || this.#outerRuns.some((run) => run.#isAssigned);
+  }
+
+  noteAssignment(): void {
+    this.#isAssigned = true;
+    for (const run of this.#outerRuns) run.#containsAssignedRun = true;
+  }
 
   /** Calls an action, so that the runs which it starts are inside this run. */
   around<T>(action: () => T): T {

@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { ROUTE_FIELDS, type Route } from "./assignments.ts";
-import type { Guardrail, Metrics, OutcomeOptions } from "./events.ts";
+import { type EventOptions, type Guardrail, type Metrics, type OutcomeOptions, UNASSIGNED } from "./events.ts";
 import type { Evidence } from "./evidence.ts";
 import { measure } from "./openai.ts";
 import type { Role, Usage } from "./reply.ts";
@@ -43,14 +43,19 @@ export class Run {
     const isCorrection = Number.isFinite(options?.version); // it stays invalid without an ID
     const eventId = options?.eventId ?? (isCorrection ? undefined : randomUUID()); // the copies for all flags share it
     for (const [unit, ids] of this.#ids.byRequest())
-      this.#evidence.outcome(unit, event, metrics, { ...options, ...ids, eventId });
+      this.#evidence.outcome(unit, event, metrics, { ...options, ...ids, ...this.#markOf(unit), eventId });
   }
 
   /** Records the result of a check of the run's request, now or later; see `Evidence.guardrail`. */
   guardrail(name: string, value: number | boolean, options: Guardrail): void {
     const eventId = options?.eventId ?? randomUUID();
     for (const [unit, ids] of this.#ids.byRequest())
-      this.#evidence.guardrail(unit, name, value, { ...options, ...ids, eventId });
+      this.#evidence.guardrail(unit, name, value, { ...options, ...ids, ...this.#markOf(unit), eventId });
+  }
+
+  /** `unit` is a bare ID if the run has no assignment. */
+  #markOf(unit: unknown): EventOptions {
+    return { [UNASSIGNED]: typeof unit === "string" && !this.#state.nesting.sharesAssignedRequest };
   }
 
   get #request(): Request {

@@ -37,6 +37,38 @@ test("a run without a flag publishes one event, which its feedback names", () =>
   assert.deepEqual([published.exposures, evidence.counts().skipped], [[], {}]);
 });
 
+function feedbackMarks(run: Run, published: MemoryPublisher) {
+  run.outcome("thumbs", { up: true });
+  run.guardrail("unsafe", true, { severity: "severe" });
+  return [published.outcomes.at(-1)?.attributes, published.guardrails.at(-1)?.attributes];
+}
+
+const MARKED = [{ "evidence.unassigned": "true" }, { "evidence.unassigned": "true" }];
+const UNMARKED = [undefined, undefined];
+
+test("only a run without any assignment marks its feedback", () => {
+  const { evidence, published } = recording();
+  const handler = (run: Run) => run.answered(completion()) && run;
+  const options = { unitId: "u" };
+  assert.deepEqual(feedbackMarks(evidence.run(handler, options), published), MARKED);
+  assert.deepEqual(feedbackMarks(evidence.run(undefined, handler, options), published), MARKED);
+  assert.deepEqual(feedbackMarks(evidence.run([undefined, flagged("route")], handler, options), published), UNMARKED);
+
+  evidence.outcome("u", "cancelled");
+  assert.equal(published.outcomes.at(-1)?.attributes, undefined);
+});
+
+test("a run inside or around an assigned run marks nothing", () => {
+  const { evidence, published } = recording();
+  const handler = (run: Run) => run.answered(completion()) && run;
+  const inner = evidence.run(flagged("route"), () => evidence.run(handler));
+  const outer = evidence.run((run) => evidence.run(flagged("route"), handler) && run);
+  const outerWithoutFlags = evidence.run((run) => evidence.run(handler) && run);
+  assert.deepEqual(feedbackMarks(inner, published), UNMARKED);
+  assert.deepEqual(feedbackMarks(outer, published), UNMARKED);
+  assert.deepEqual(feedbackMarks(outerWithoutFlags, published), MARKED);
+});
+
 test("a failed job has its model, and its retry has the same unit and request", () => {
   const { evidence, published } = recording();
   const options = { model: "large", traceId: "t" };

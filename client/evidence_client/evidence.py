@@ -21,7 +21,7 @@ from evidence_client.ids import Id, id_text
 from evidence_client.loops import watch_loops
 from evidence_client.prices import Prices, load_list_prices
 from evidence_client.publisher import Counts, Publisher, SkipReason
-from evidence_client.request_ids import IDS_OF_RUN, RequestIds, assignment_key
+from evidence_client.request_ids import FEEDBACK_SOURCE, RequestIds, assignment_key
 from evidence_client.run import Run
 from evidence_client.unassigned import NO_FLAG, Caller
 
@@ -142,7 +142,7 @@ class Evidence:
         if not units:
             return
         identity, timestamp = self._id_and_time(event_id, at)
-        values = self._feedback_ids(trace_id, user_request_id)
+        values = self._request_fields(trace_id, user_request_id)
         values |= events.validate_metrics(metrics, self._optional)
         values |= events.version_field(version, identity, timestamp)
         build = partial(events.outcome, event=event, values=values, optional=self._optional)
@@ -178,7 +178,7 @@ class Evidence:
                 confirmed=confirmed,
                 optional=self._optional,
             )
-            ids = self._feedback_ids(trace_id, user_request_id)
+            ids = self._request_fields(trace_id, user_request_id)
             self._publish("guardrail", units, lambda unit: build(unit) | ids, *self._id_and_time(event_id, at))
 
     def counts(self) -> Counts:
@@ -333,13 +333,16 @@ class Evidence:
         timestamp = None if at is None else events.time_of(at, self.now())
         return events.optional_id(event_id, "eventId", self._optional), timestamp
 
-    def _feedback_ids(self, trace_id: Id | None, user_request_id: Id | None) -> events.Body:
-        """Return the fields by which an outcome or guardrail names its request."""
-        trace_of_run, request_of_run = IDS_OF_RUN.get()
-        return events.request_ids(
-            events.optional_id(trace_id, "traceId", self._optional) or trace_of_run,
-            events.optional_id(user_request_id, "userRequestId", self._optional) or request_of_run,
+    def _request_fields(self, trace_id: Id | None, user_request_id: Id | None) -> events.Body:
+        """Return the fields by which an outcome or guardrail names its request, and says that it had no assignment."""
+        run = FEEDBACK_SOURCE.get()
+        fields = events.request_ids(
+            events.optional_id(trace_id, "traceId", self._optional) or run.trace_id,
+            events.optional_id(user_request_id, "userRequestId", self._optional) or run.request_id,
         )
+        if run.is_unassigned:
+            fields["attributes"] = {unassigned.FEEDBACK_MARK: "true"}
+        return fields
 
     def _known_units(self, assignment: Assignment | AssignmentList | Id | None) -> list[Assignment | str]:
         units: list[Assignment | str] = [id_text(unit) for unit in as_list(assignment) if unit is not None]

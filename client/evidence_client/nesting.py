@@ -24,6 +24,8 @@ class _InnerCalls(deque[_PublishedCall]):
     """The latest calls that have been published inside a run."""
 
     open_blocks = 0
+    is_assigned = False
+    contains_assigned_run = False
     abandoned: tuple[_PublishedCall, ...] = ()
     """The run's own streams that were closed early. That ends the outer run first, so its call is the original."""
 
@@ -43,7 +45,7 @@ class Nesting:
         self._inner_calls = _InnerCalls(maxlen=MAX_LISTED_CALLS)
         self._outer_runs: list[_InnerCalls] = []
 
-    def begin(self, request_id: str | None) -> None:
+    def begin(self, request_id: str | None, *, is_assigned: bool) -> None:
         """Find the outer runs, and open the run's block."""
         self._outer_runs = [run for run in _ENCLOSING.get()[-_MAX_DEPTH:] if run.open_blocks]
         if request_id is not None and not self._outer_runs:
@@ -52,6 +54,9 @@ class Nesting:
                 self._outer_runs = [first]
             else:
                 _BY_REQUEST[request_id] = self._inner_calls
+        self._inner_calls.is_assigned = is_assigned
+        for run in self._outer_runs:
+            run.contains_assigned_run |= is_assigned
         self.open()
 
     def open(self) -> None:
@@ -66,6 +71,11 @@ class Nesting:
     @property
     def is_inner(self) -> bool:
         return any(run.open_blocks for run in self._outer_runs)
+
+    @property
+    def shares_assigned_request(self) -> bool:
+        """Whether a run inside or around this run has an assignment, so that its variation shapes the result."""
+        return self._inner_calls.contains_assigned_run or any(run.is_assigned for run in self._outer_runs)
 
     def mark_repeats(self, bill: Bill) -> None:
         """Give `repeats` to each call that a nested run has published."""

@@ -12,11 +12,17 @@ from evidence_client.recent import ExpiringCache
 MAX_BACKOFF_S: Final = 60.0
 _MAX_FAILURES: Final = 100
 
-IDS_OF_RUN: Final = ContextVar[tuple[str | None, str | None]]("ids_of_run", default=(None, None))
-"""The trace ID and request ID of the run whose outcome or guardrail is being recorded.
 
-They are no arguments, because a subclass of `Evidence` may override `outcome` and `guardrail` without these options.
-"""
+class FeedbackSource(NamedTuple):
+    """The run whose outcome or guardrail is being recorded."""
+
+    trace_id: str | None = None
+    request_id: str | None = None
+    is_unassigned: bool = False
+
+
+FEEDBACK_SOURCE: Final = ContextVar("feedback_source", default=FeedbackSource())  # noqa: B039 - immutable
+"""It is no argument, because a subclass of `Evidence` may override `outcome` and `guardrail` without such options."""
 
 
 @dataclass

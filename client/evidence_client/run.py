@@ -22,7 +22,7 @@ from evidence_client.guard import never_raises
 from evidence_client.ids import Id
 from evidence_client.loops import watch_loops
 from evidence_client.reading import ReplyReader
-from evidence_client.request_ids import IDS_OF_RUN, RunIds, assignment_key
+from evidence_client.request_ids import FEEDBACK_SOURCE, FeedbackSource, RunIds, assignment_key
 from evidence_client.streams import observe
 from evidence_client.unassigned import NO_FLAG, Caller
 
@@ -292,24 +292,26 @@ class Run:
                 self._overlapping = True
                 return
             self._start_call()
-        self._call.nesting.begin(self._call.user_request_id)
+        is_assigned = any(assignment is not None for assignment in self._assignments)
+        self._call.nesting.begin(self._call.user_request_id, is_assigned=is_assigned)
         if (earlier_error := sys.exc_info()[1]) is not None:  # such as the failure of the previous run
             errors.claim(earlier_error, self._call.memory.number)
 
     def _record_feedback(
         self, requests: Mapping[str | None, AssignmentList], record: Callable[[AssignmentList | str], None]
     ) -> None:
-        """Call `record` with the assignments of each of the run's requests, while `IDS_OF_RUN` names that request.
+        """Call `record` with the assignments of each of the run's requests, while `FEEDBACK_SOURCE` names that request.
 
-        A run without any assignment passes its unit ID instead.
+        A run without any assignment passes its unit ID instead, and its feedback is marked.
         """
         for request_id, assignments in requests.items():
-            token = IDS_OF_RUN.set((self._call.trace_id, request_id))
+            is_assigned = any(assignment is not None for assignment in assignments)
+            is_marked = not (is_assigned or self._call.nesting.shares_assigned_request)
+            token = FEEDBACK_SOURCE.set(FeedbackSource(self._call.trace_id, request_id, is_marked))
             try:
-                is_assigned = any(assignment is not None for assignment in assignments)
                 record(assignments if is_assigned else self._caller.unit_of(self._call, request_id))
             finally:
-                IDS_OF_RUN.reset(token)
+                FEEDBACK_SOURCE.reset(token)
 
     def _new_id(self) -> str:
         """Return an event ID, which the copies for all flags share."""

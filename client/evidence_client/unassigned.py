@@ -11,6 +11,8 @@ from evidence_client.calls import CallState
 from evidence_client.heartbeats import route_attributes
 
 EVENT: Final = "ai_unassigned_request"
+FEEDBACK_MARK: Final = "evidence.unassigned"
+"""The attribute of such a request's outcomes and guardrails, by which they count for none of the user's flags."""
 ANONYMOUS_UNIT_PREFIX: Final = "request:"
 """A request without a user has this prefix and its own ID as its unit ID."""
 

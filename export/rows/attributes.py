@@ -11,6 +11,7 @@ from functools import cached_property
 import pyarrow as pa
 
 from contracts.flags import Contract
+from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
 from export.rows.unassigned import find_unassigned, is_route_attribute
 from sinks.formats.arrays import DictionaryColumn, list_offsets, map_entries
 
@@ -57,7 +58,7 @@ class AttributeFilter:
 
     def _is_listed(self, version: str | None, name: str) -> bool:
         listed = self.without_flag if version is None else self._listed.get(version)
-        return listed is None or name in listed
+        return listed is None or name in listed or name == UNASSIGNED_ATTRIBUTE
 
     def _is_named(self, version: str | None, name: str) -> bool:
         """Return whether a metric's `where` names a text of outcomes or guardrails, which is stored as an attribute."""

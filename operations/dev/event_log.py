@@ -12,6 +12,7 @@ from contracts.records import Record
 from contracts.text.formatting import count_of, noun_for
 from contracts.times import to_microseconds
 from contracts.wire.columns import Kind
+from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
 from pipeline.validate.decoder import BatchDecoder
 from readout.format import join_names
 from runtime.settings import Settings
@@ -81,6 +82,11 @@ class EventLog:
         readers = [metric for metric in metrics if metric.event == name]
         if not readers and name == UNASSIGNED_EVENT:
             return "Without a flag: requests, which only the exported tables count."
+        if readers and UNASSIGNED_ATTRIBUTE in dict(event["attributes"] or ()):
+            subject += " of a run without an assignment"
+            readers = [metric for metric in readers if metric.about == "unit"]
+            if not readers:
+                return f"{subject}, which counts only as history."
         if not readers:
             expected = dict.fromkeys(metric.event for metric in metrics)
             return f"{subject}, read by no metric." + (f" Metrics read {join_names(expected)}." if expected else "")

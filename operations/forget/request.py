@@ -1,6 +1,6 @@
 """Carries out a request of `evidence forget`, in four steps.
 
-1. `subjects` finds the units that have the IDs as an attribute.
+1. `subjects` finds the units that have the IDs as an attribute, and the requests that are named after them.
 2. `UnitRemover` removes their rows from each partition, and replaces the IDs in the rows of other units.
 3. Both steps are repeated once workers have read all records that were published before the request.
 4. The IDs are erased from histories, and tombstones keep the records from returning.
@@ -23,8 +23,9 @@ import msgspec
 
 from contracts.durations import Instant
 from contracts.errors import DamagedFile, Fenced
+from contracts.events import ANONYMOUS_UNIT_PREFIX
 from contracts.text.formatting import count_of
-from operations.forget.subjects import Attribute, units_in_any_case, units_with_attributes
+from operations.forget.subjects import Attribute, requests_of_users, units_in_any_case, units_with_attributes
 from sinks.committing.commit import detect_fencing
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import Lineage, lineages, newest_manifests, read_lake_id
@@ -218,12 +219,15 @@ class ErasureRequest:
         self._journal.units |= self._requested_ids
         for unit, value in units_with_attributes(self.lake, self._attributes):
             # With --keep-facts, a forgotten unit's facts stay under a pseudonym. Do not forget that pseudonym again.
-            is_kept_pseudonym = self.keep_facts and unit.startswith("forgotten-")
+            is_kept_pseudonym = self.keep_facts and unit.removeprefix(ANONYMOUS_UNIT_PREFIX).startswith("forgotten-")
             if value not in self._requested_ids:
                 self._lookalikes.add(value)
             elif not is_kept_pseudonym:
                 self._journal.units.add(unit)
                 self._matched_values.add(value)
+        for unit, user in requests_of_users(self._storage, self._journal.units):
+            self._journal.units.add(unit)
+            self._matched_values.add(user)
         self._lookalikes |= units_in_any_case(self._storage, self._journal.units)
         self._lookalikes -= self._journal.units
         return (len(self._journal.units), len(self._lookalikes)) != known_counts

@@ -1,5 +1,6 @@
-"""Finds the units to forget by an attribute, such as a customer's ID, and the units whose IDs only look alike."""
+"""Finds the units to forget by an attribute or by a request's ID, and the units whose IDs only look alike."""
 
+import re
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import Any, Final
@@ -9,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.errors import DamagedFile, Fenced
+from contracts.events import ANONYMOUS_UNIT_PREFIX
 from contracts.wire.forms import standardize
 from contracts.wire.surrogates import replace_half_pairs
 from sinks.committing.archives import table_files
@@ -16,6 +18,7 @@ from sinks.committing.commit import detect_fencing
 from sinks.committing.lineage import Lineage, lineages
 from sinks.formats.segments import RESIDUE, SEGMENT, open_segment
 from sinks.formats.tables import TABLES, read_table_file
+from sinks.maintenance.mentions import MIN_SEARCHED_ID_LENGTH
 from sinks.storage import Storage
 from unit_metrics.views import read_with_retries
 
@@ -36,6 +39,7 @@ SEMI JOIN wanted ON attributes.key = wanted.key AND lower(attributes.value) = lo
 # Unjoined records of formats 1 and 2 have their attributes only in the raw text.
 _RAW_RECORDS: Final = "SELECT unit_id, value FROM unjoined WHERE kind IS NULL"
 _FETCH_ROWS: Final = 10_000
+_LAST_PART: Final = r"[:/#|][^:/#|]*$"
 
 
 def units_with_attributes(lake: str, attributes: Collection[Attribute]) -> set[tuple[str, str]]:
@@ -60,12 +64,33 @@ def units_with_attributes(lake: str, attributes: Collection[Attribute]) -> set[t
 def units_in_any_case(storage: Storage, ids: Collection[str]) -> set[str]:
     """Return the unit IDs in the lake that equal one of the IDs if capitals are ignored."""
     wanted = pc.utf8_lower(pa.array([*ids], pa.string()))
+    return _select_units(storage, lambda unit_ids: pc.is_in(pc.utf8_lower(unit_ids), wanted))
+
+
+def requests_of_users(storage: Storage, ids: Collection[str]) -> set[tuple[str, str]]:
+    """Return the units of the requests that are named after these users, each with its user.
+
+    A request without a user is a unit of its own, such as `request:ada:3` for Ada's third turn. In any other form, as
+    in `request:jo.ada:3` or `request:ada:bob:3`, it may be another person's. So may `request:42:3`.
+    """
+    users = [user for user in ids if len(user) >= MIN_SEARCHED_ID_LENGTH or not user.isdecimal()]
+    stems = pa.array([ANONYMOUS_UNIT_PREFIX + user for user in users], pa.string())
+
+    def is_named_after_user(unit_ids: pa.ChunkedArray) -> pa.ChunkedArray:
+        anonymous = pc.if_else(pc.starts_with(unit_ids, ANONYMOUS_UNIT_PREFIX), unit_ids, None)
+        return pc.is_in(pc.replace_substring_regex(anonymous, _LAST_PART, ""), stems)
+
+    units = _select_units(storage, is_named_after_user)
+    return {(unit, re.sub(_LAST_PART, "", unit).removeprefix(ANONYMOUS_UNIT_PREFIX)) for unit in units}
+
+
+def _select_units(storage: Storage, is_wanted: Callable[[pa.ChunkedArray], pa.ChunkedArray]) -> set[str]:
     units = set()
     for lineage in lineages(storage):
         with suppress(DamagedFile):  # the removal reports it
             for rows in partition_rows(storage, lineage, lambda _: ["unit_id"]):
                 unit_ids = rows["unit_id"].cast(pa.string())
-                units.update(unit_ids.filter(pc.is_in(pc.utf8_lower(unit_ids), wanted)).unique().to_pylist())
+                units.update(unit_ids.filter(is_wanted(unit_ids)).unique().to_pylist())
     return units
 
 

@@ -54,7 +54,7 @@ from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, Experime
 from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.entries.entry_query import BILL_RECOUNTS, ID_RECOUNTS
+from unit_metrics.entries.entry_query import BILL_RECOUNTS, ID_RECOUNTS, OUTSIDE_RECOUNTS
 from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.progress import report_each
@@ -110,8 +110,9 @@ class CandidateReader:
     @cached_property
     def _doubted_ids(self) -> list[DoubtedIds]:
         """The doubted IDs of the compared units."""
-        kinds_of_unit = dict.fromkeys([None, *(metric.unit for metric in self.population.history.contract.all_metrics)])
-        recounts = [(scope, unit) for scope in ID_RECOUNTS for unit in kinds_of_unit if self._changes(scope, unit)]
+        recounts = [
+            (scope, unit) for scope in ID_RECOUNTS for unit in self._kinds_of_unit if self._changes(scope, unit)
+        ]
         return read_doubted_ids(self.population.reader, starmap(self._cohort, recounts))
 
     @cached_property
@@ -138,6 +139,7 @@ class CandidateReader:
             "doubted_ids": id_scopes if self._doubted_ids else [],
             "bills": [*filter(self._changes, [BILL_RECOUNTS[BillRule.COPIES]])],
             "equal_calls": [*filter(self._changes, [BILL_RECOUNTS[BillRule.FURTHER_CALLS]])],
+            "outside": [*filter(self._changes_any_unit, OUTSIDE_RECOUNTS.values())],
             "outage": [outage_scope(self.candidate)] if self._outages else [],
         }
         recounts = {
@@ -153,6 +155,13 @@ class CandidateReader:
     def _changes(self, recount: str, unit: str | None = None) -> bool:
         """Return whether a recount changes any unit."""
         return recount in self._cohort(unit=unit).units.control.entries.changed_scopes
+
+    def _changes_any_unit(self, recount: str) -> bool:
+        return any(self._changes(recount, unit) for unit in self._kinds_of_unit)
+
+    @property
+    def _kinds_of_unit(self) -> list[str | None]:
+        return [*dict.fromkeys([None, *(metric.unit for metric in self.population.history.contract.all_metrics)])]
 
     def _sample(self, metric: Metric | RatioMetric) -> SamplePair:
         sampler, _ = self._prepare_sampler(metric)

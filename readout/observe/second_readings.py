@@ -26,14 +26,22 @@ class SecondSampler:
 
     def sample(self, sampler: MetricSampler, metric: Metric | RatioMetric) -> dict[str, list[SamplePair]]:
         """Return the samples of each cause that applies, given the sampler of the metric's own figures."""
+        recounts = dict(self.recounts)
+        if not any(_may_have_outside_events(sampler, part) for part in metric.parts):
+            recounts.pop("outside", None)
         by_cause = {
             "undeclared_split": [sampler.without(self.undeclared_spans).pair()] if self.undeclared_spans else [],
             "attrition": [*filter(None, [sample_after_attrition(sampler, metric)])],
             "absent": [*_sample_with_zeros(sampler, metric)],
             "scale": [*_sample_ratings(sampler, metric)],
-            **{cause: [sample(metric) for sample in recounts] for cause, recounts in self.recounts.items()},
+            **{cause: [sample(metric) for sample in samplers] for cause, samplers in recounts.items()},
         }
         return {cause: pairs for cause, pairs in by_cause.items() if pairs}
+
+
+def _may_have_outside_events(sampler: MetricSampler, metric: Metric) -> bool:
+    """Return whether a metric has events without a flag, and the flag file does not say what they are about."""
+    return metric.about is None and (metric.reads, metric.event) in sampler.cohort.horizon.flagless_events
 
 
 def _sample_with_zeros(sampler: MetricSampler, metric: Metric | RatioMetric) -> Iterator[SamplePair]:

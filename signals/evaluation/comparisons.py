@@ -203,13 +203,14 @@ class ComparisonEvaluator:
         defaults = [(part.name, part.default) for part in parts if part.default is not None]  # not in a metric's repr
         weighted = [part.name for part in parts if part.shares_unit_weight]  # not in its repr either
         bills = [part.bills for part in parts if part.bills]  # nor is this
+        subjects = [(part.name, part.about) for part in parts if part.about]  # nor this
         for candidate in detector.candidates:
             routes = [contract.variations[name] for name in (str(contract.control), candidate)]
             record = _Record(
                 routes=json.dumps(
                     [(route.model_route, route.prompt_version, route.retrieval_profile) for route in routes]
                 ),
-                question=repr((*parts, detector.rule.worse_by, *defaults, *weighted, *bills)),
+                question=repr((*parts, detector.rule.worse_by, *defaults, *weighted, *bills, *subjects)),
                 state=SavedState(0),
                 version=contract.version,
             )

@@ -23,6 +23,7 @@ from signals.statistics.windows import STEP
 from signals.unit_values.observations import IGNORED, EventArrays
 from signals.unit_values.observing import observe_metric, required_columns
 from signals.unit_values.query import UnitSelection, units_sql
+from signals.unit_values.readings import ignore_outside
 from signals.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
 from signals.unit_values.timeline import MetricTimeline, improves_with_events
 from sinks.formats.arrays import Integers, is_run_start
@@ -227,7 +228,8 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
 
         sample = observations.at(observations.unit % (len(observations) // _SAMPLED_EVENTS + 1) == 0)
         entries = _first_of_each_unit(sample.at(sample.is_exposure))
-        events = _first_of_each_unit(sample.at(~sample.is_exposure & (sample.value != IGNORED)))
+        readings = ignore_outside(self.metric, sample.at(~sample.is_exposure), sample)
+        events = _first_of_each_unit(readings.at(readings.value != IGNORED))
         has_event = np.isin(entries.unit, events.unit)
         if not has_event.any():
             return {}

@@ -49,12 +49,14 @@ class EventArrays(EventRows):
     key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """A hash shared by the copies of an event; 0 if there are none."""
     rank: Integers = field(default_factory=lambda: np.empty(0, np.int64))
-    """The order of publication of an event without a flag."""
+    """The order of publication of an event without a flag. An exposure has the `request_code` of its trace here."""
     checksum: Codes = field(default_factory=lambda: np.empty(0, np.int32))
     version: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """The version of an outcome."""
     subject: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """A hash shared by an outcome and its corrections; 0 for a change from the relay."""
+    request_code: Codes = field(default_factory=lambda: np.empty(0, np.int32))
+    """As in `unit_metrics.kernel.outside_events`. Exposures have it only for a metric with `about: request`."""
 
     def __post_init__(self) -> None:
         for name, column in vars(self).items():

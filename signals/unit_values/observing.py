@@ -57,6 +57,13 @@ from unit_metrics.kernel.duplicates import COPY_COLUMNS, hash_copies, rank_versi
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
 from unit_metrics.kernel.event_readings import find_unreadable, read_field
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, truncate_unit_hashes
+from unit_metrics.kernel.outside_events import (
+    checks_requests,
+    read_request_codes,
+    read_request_keys,
+    request_codes,
+    trace_codes,
+)
 
 RANDOMISED_STATES: Final = frozenset({"canary", "ab", "decision"})
 """The states in which units get their variation at random."""
@@ -78,6 +85,8 @@ def required_columns(metric: Metric | RatioMetric) -> set[str]:
             columns.add("trace_id")
         if part.needs_requests:
             columns |= ATTEMPT_COLUMNS
+        if checks_requests(part):
+            columns |= {"user_request_id", "trace_id"}
     return columns
 
 
@@ -158,6 +167,9 @@ def _observe_exposures(
         rows.unit = truncate_unit_hashes(hash_texts(owners))
     if any(part.table and part.table.traces_of for part in metric.parts):
         rows.key = hash_texts(events["trace_id"])
+    if any(map(checks_requests, metric.parts)):
+        rows.request_code = request_codes(read_request_keys(events))
+        rows.rank[:] = trace_codes(hash_texts(events["trace_id"]))
     if any(part.needs_requests for part in metric.parts):
         rows = observe_attempts(rows, events)
 
@@ -210,6 +222,7 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
         return rows.at(rows.variation >= 0)
 
     rows.rank = read_positions(events)
+    rows.request_code = read_request_codes(events)
     if not rows.version.any():
         return rows
 

@@ -10,13 +10,14 @@ import numpy.typing as npt
 
 from contracts.durations import Duration, Instant
 from contracts.flags import Metric, RatioMetric
-from signals.unit_values.observations import UNREADABLE_VALUE, EventArrays
+from signals.unit_values.observations import IGNORED, UNREADABLE_VALUE, EventArrays
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, list_ranges, unit_time_keys
 from unit_metrics.kernel.corrections import Versions
 from unit_metrics.kernel.duplicates import Copies
 from unit_metrics.kernel.event_rows import ANY_VARIATION
+from unit_metrics.kernel.outside_events import UNASSIGNED, checks_requests, find_outside, inherit_codes
 from unit_metrics.tasks.distribution import WeightedDistribution
 
 _BY_UNIT: Final = ("total", "size", "start", "stop", "latest")
@@ -163,6 +164,18 @@ def deduplicate_readings(readings: EventArrays, within: Duration) -> EventArrays
     is_original = ~has_key
     is_original[has_key] = ~copies.find_duplicates(max_distance)
     return _break_ties(readings.by_unit(is_original))
+
+
+def ignore_outside(metric: Metric, readings: EventArrays, events: EventArrays) -> EventArrays:
+    """Give `IGNORED` to the readings without a flag that do not count for this flag. `events` has the exposures."""
+    if metric.about == "unit" or not readings.request_code.any():
+        return readings
+    codes = inherit_codes(readings.request_code, readings.subject, readings.version)
+    is_left_out = codes == UNASSIGNED
+    if checks_requests(metric):
+        exposures = events.at(events.is_exposure)
+        is_left_out = find_outside(readings.unit, codes, exposures.unit, exposures.request_code, exposures.rank)
+    return replace(readings, value=np.where(is_left_out, IGNORED, readings.value))
 
 
 def follows_within(events: EventArrays, length: Duration) -> Booleans:

@@ -13,7 +13,13 @@ from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
 from signals.unit_values.observations import IGNORED, OFFLINE, EventArrays, without_step_columns
 from signals.unit_values.observing import states_at
-from signals.unit_values.readings import MetricReadings, UnitValues, deduplicate_readings, follows_within
+from signals.unit_values.readings import (
+    MetricReadings,
+    UnitValues,
+    deduplicate_readings,
+    follows_within,
+    ignore_outside,
+)
 from signals.unit_values.steps import combine_steps
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import unit_time_keys
@@ -50,7 +56,8 @@ class MetricTimeline:
         by_part = []
         for number, part in enumerate(self.metric.parts):
             is_reading = ~events.is_exposure & (events.label == number)
-            readings = deduplicate_readings(events.at(is_reading), self.contract.window.maximum)
+            readings = ignore_outside(part, events.at(is_reading), events)
+            readings = deduplicate_readings(readings, self.contract.window.maximum)
             readings = combine_steps(part, events, readings)
             by_part.append(without_step_columns(readings).at(readings.value != IGNORED))
         return by_part

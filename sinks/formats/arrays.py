@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 from contracts.events import ANONYMOUS_UNIT_PREFIX
 from contracts.metrics.conditions import Condition
 from contracts.wire.columns import plain_type
+from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
 from contracts.wire.spellings import call_field, other_spellings
 
 Integers = npt.NDArray[np.int64]
@@ -230,6 +231,11 @@ def has_user(events: pa.Table) -> Booleans:
     """Return which events without a flag are of a real unit, and not of a request that has none, as a job's."""
     own_units = pc.binary_join_element_wise(ANONYMOUS_UNIT_PREFIX, events["user_request_id"].cast(pa.string()), "")
     return ~np.asarray(pc.equal(events["unit_id"], own_units).fill_null(fill_value=False))
+
+
+def has_unassigned_mark(events: pa.Table | pa.RecordBatch) -> Booleans:
+    """Return which events without a flag are the feedback of a run without an assignment."""
+    return np.asarray(map_lookup(events["attributes"], UNASSIGNED_ATTRIBUTE).is_valid())
 
 
 def number_lookup(values: pa.ChunkedArray | pa.Array, field: str) -> pa.Array:

@@ -26,6 +26,7 @@ import pyarrow.parquet as pq
 
 from contracts.durations import Instant
 from contracts.errors import Fenced, LakeError, StorageUnavailable
+from contracts.events import ANONYMOUS_UNIT_PREFIX
 from contracts.wire.columns import plain_schema
 from sinks.committing.archives import table_files
 from sinks.committing.commit import detect_fencing, recover_partition
@@ -44,7 +45,7 @@ from sinks.formats.parquet import (
 from sinks.formats.positions import POSITION_COLUMNS, OffsetsByLog, is_in_offsets, with_positions
 from sinks.formats.segments import RESIDUE, SEGMENT, open_segment, rewrite_state_files
 from sinks.formats.tables import TABLES, edit_count, read_table_file, replacement_name
-from sinks.maintenance.mentions import IdMention, MentionEraser
+from sinks.maintenance.mentions import IdMention, MentionEraser, is_without_user
 from sinks.maintenance.rewriting import NewFiles, PartitionRewriter, RemovedRows
 from sinks.maintenance.takeover import take_over
 from sinks.storage import ChecksummedWriter, Storage, StoredFile, parallel_map
@@ -353,4 +354,5 @@ def _rename_row(units: Collection[str], rename: Callable[[str], str], row: dict[
         row["checksum"] = zlib.crc32(rename(str(row["checksum"])).encode()) - 2**31
     if "value" in row:  # the text of an unjoined record
         row["value"] = ""
-    return row | {"unit_id": rename(row["unit_id"])}
+    prefix = ANONYMOUS_UNIT_PREFIX if is_without_user(row) else ""  # it must not become a user
+    return row | {"unit_id": prefix + rename(row["unit_id"].removeprefix(prefix))}

@@ -18,6 +18,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.events import ANONYMOUS_UNIT_PREFIX
 from sinks.formats.arrays import Booleans, as_array, map_entries
 
 MIN_SEARCHED_ID_LENGTH: Final = 5
@@ -143,7 +144,8 @@ class MentionEraser:
 
     def erase_row(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return the row with pseudonyms in place of the IDs, in the columns that the join does not depend on."""
-        if self.in_text(row.get("unit_id") or ""):
+        unit = row.get("unit_id") or ""
+        if self.in_text(unit) and not is_without_user(row):
             return row
         erasers: dict[str, Callable[[Any], object]] = {
             "attributes": lambda pairs: [(self.erase(name), self.erase(text, _STANDING_ALONE)) for name, text in pairs],
@@ -161,6 +163,8 @@ class MentionEraser:
             ],
             "value": lambda value: _as_text(value, self._erase_json),
         }
+        if is_without_user(row):
+            erasers["unit_id"] = lambda _: ANONYMOUS_UNIT_PREFIX + self.erase(unit.removeprefix(ANONYMOUS_UNIT_PREFIX))
         if "stage" in row:  # a refused record is not validated, so even its names may contain an ID
             erasers |= dict.fromkeys(("flag_key", "variation", "event"), self.erase)
         return row | {column: erase(row[column]) for column, erase in erasers.items() if row.get(column)}
@@ -247,6 +251,11 @@ class MentionEraser:
         is_known = pc.is_in(words.flatten().view(pa.binary()), self._word_set)
         is_hit[pc.list_parent_indices(words).filter(is_known).to_numpy()] = True
         return is_hit
+
+
+def is_without_user(row: dict[str, Any]) -> bool:
+    """Return whether a row is of a request without a user. Its unit ID only repeats the request's ID."""
+    return (row.get("unit_id") or "").startswith(ANONYMOUS_UNIT_PREFIX) and not row.get("flag_key")
 
 
 def possible_ids(text: str) -> set[str]:

@@ -8,6 +8,7 @@ import jsonschema
 import pytest
 
 from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
+from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
 from evidence_client import Assignment, Assignments, Evidence, MemoryPublisher, Route
 from operations.schemas import unassigned_request_schema
 
@@ -52,6 +53,37 @@ def test_a_run_without_a_flag_publishes_one_event_which_its_feedback_names(evide
     assert request["attributes"] == {"feature": "summary", "modelRoute": "large"}
     assert [(each["unitId"], each["userRequestId"]) for each in (request, thumbs)] == [("7", request_id)] * 2
     assert (published.exposures, evidence.counts().skipped) == ([], {})
+
+
+def give_feedback(run):
+    run.outcome("thumbs", {"up": True})
+    run.guardrail("unsafe", value=True, severity="severe")
+
+
+def marks(published):
+    feedback = [event for event in published.outcomes if event["event"] == "thumbs"] + [*published.guardrails]
+    return [event.get("attributes", {}).get(UNASSIGNED_ATTRIBUTE) for event in feedback]
+
+
+@pytest.mark.parametrize(
+    ("assignments", "mark"), [((), "true"), ((None,), "true"), ((ROUTE,), None), (([None, ROUTE],), None)]
+)
+def test_only_a_run_without_any_assignment_marks_its_feedback(evidence, published, assignments, mark):
+    with evidence.run(*assignments, unit_id="ada") as run:
+        run.answered(completion())
+    give_feedback(run)
+    evidence.outcome("ada", "thumbs", user_request_id=run.user_request_id)
+    assert marks(published) == [mark, None, mark]
+
+
+@pytest.mark.parametrize(
+    ("outer_flag", "inner_flag", "mark"), [(ROUTE, None, None), (None, ROUTE, None), (None, None, "true")]
+)
+def test_a_run_inside_or_around_an_assigned_run_marks_nothing(evidence, published, outer_flag, inner_flag, mark):
+    with evidence.run(outer_flag, unit_id="ada") as outer, evidence.run(inner_flag, unit_id="ada") as inner:
+        outer.answered(inner.answered(completion()))
+    give_feedback(inner if outer_flag else outer)
+    assert marks(published) == [mark, mark]
 
 
 def test_a_failed_job_has_its_model_and_its_retry_has_the_same_unit_and_request(evidence, published):

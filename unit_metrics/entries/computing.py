@@ -8,7 +8,7 @@ A unit's entries must not depend on other units, nor on the query's times in any
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -17,7 +17,7 @@ import pyarrow as pa
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Integers
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
-from unit_metrics.entries.chunks import has_unit, with_columns
+from unit_metrics.entries.chunks import has_unit, mark_duplicates, with_columns
 from unit_metrics.entries.doubted_ids import (
     CheckedEvents,
     CheckedRequests,
@@ -25,8 +25,9 @@ from unit_metrics.entries.doubted_ids import (
     recount_rows,
     with_updates,
 )
-from unit_metrics.entries.entry_query import BILL_RECOUNTS, EntryQuery
+from unit_metrics.entries.entry_query import BILL_RECOUNTS, OUTSIDE_RECOUNTS, EntryQuery
 from unit_metrics.entries.measuring import combine_steps, measure
+from unit_metrics.entries.outside_readings import OutsideReadings
 from unit_metrics.entries.reading_rows import ReadingConverter
 from unit_metrics.entries.updates import select_updates
 from unit_metrics.kernel.bills import BillRule
@@ -71,7 +72,8 @@ class EntryComputer:
         longest_window = self._window.maximum
         checked_calls = CheckedEvents.of_calls(all_calls, longest_window)
         corrected = self.readings.correct(all_readings, longest_window)
-        checked_readings = CheckedEvents.of_readings(corrected.rows, longest_window)
+        outside = OutsideReadings(corrected.rows, all_calls, self.readings.flagless_columns)
+        checked_readings = CheckedEvents.of_readings(outside.counted(), longest_window)
         calls, readings = checked_calls.count_once(), checked_readings.count_once()
         counted = self._count(calls, readings)
         if not self.query.with_recounts:
@@ -80,10 +82,12 @@ class EntryComputer:
         updates = readings[:0]
         if corrected.redated:
             metrics = self.readings.sources[0].columns
-            updates = select_updates(corrected.redated, calls, metrics, self.query.grows_until)
+            redated = replace(outside, rows=corrected.redated).counted()
+            updates = select_updates(redated, calls, metrics, self.query.grows_until)
         recounts = [
             *self._recount_ids(checked_calls, checked_readings, updates, counted.with_doubted_requests),
             *self._recount_bills(calls, readings, counted.with_doubted_bills),
+            *self._recount_outside(calls, outside),
         ]
         for scope, spans in self.query.outages.items():
             recounts += self._recount_without(calls, readings, scope, spans)
@@ -108,6 +112,15 @@ class EntryComputer:
                 yield _Recount(
                     [BILL_RECOUNTS[rule]], units, self._count(_in_first_scope(own_calls), own_readings).entries
                 )
+
+    def _recount_outside(self, calls: pa.Table, outside: OutsideReadings) -> Iterator[_Recount]:
+        for about, scope in OUTSIDE_RECOUNTS.items():
+            if len(units := outside.changed_units(about)):
+                own_calls, own_readings = (
+                    rows.filter(has_unit(rows, units)) for rows in (calls, outside.counted(about))
+                )
+                own_readings = own_readings.filter(~mark_duplicates(own_readings, self._window.maximum))
+                yield _Recount([scope], units, self._count(_in_first_scope(own_calls), own_readings).entries)
 
     def _recount_without(
         self, calls: pa.Table, readings: pa.Table, scope: str, spans: Sequence[TimeSpan]

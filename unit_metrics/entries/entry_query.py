@@ -8,6 +8,7 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.durations import Instant
+from contracts.flag_files.fields import EventSubject
 from sinks.formats.arrays import Integers
 from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
@@ -18,6 +19,9 @@ ID_RECOUNTS: Final = ("all events", "first copies", "last copies")
 
 BILL_RECOUNTS: Final = {BillRule.COPIES: "bills as copies", BillRule.FURTHER_CALLS: "bills as further calls"}
 """The scopes in which doubted bills follow another rule."""
+
+OUTSIDE_RECOUNTS: Final[Mapping[EventSubject, str]] = {"unit": "with outside events", "request": "no outside events"}
+"""The scopes in which each metric without an `about` has one of its values; see `kernel.outside_events`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +63,9 @@ class EntryQuery:
     @property
     def recounts(self) -> list[str]:
         """The names of the scopes that have the units of the first scope, counted in another way."""
-        return [*ID_RECOUNTS, *BILL_RECOUNTS.values(), *self.outages] if self.with_recounts else []
+        if not self.with_recounts:
+            return []
+        return [*ID_RECOUNTS, *BILL_RECOUNTS.values(), *OUTSIDE_RECOUNTS.values(), *self.outages]
 
     @property
     def in_column_order(self) -> Self:

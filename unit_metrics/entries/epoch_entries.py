@@ -21,6 +21,7 @@ from unit_metrics.entries.chunks import CALLS_PER_CHUNK, as_dropped, estimate_by
 from unit_metrics.entries.doubted_ids import CheckedEvents
 from unit_metrics.entries.epoch_rows import CALL_MARKS, EXPOSURE_COLUMNS, EpochConverter
 from unit_metrics.entries.measuring import UNNAMED, combine_steps, measure_means
+from unit_metrics.entries.outside_readings import OutsideReadings
 from unit_metrics.entries.passes import ChunkPasses
 from unit_metrics.entries.reading_rows import ReadingConverter
 from unit_metrics.entries.unit_slice import UnitSlice
@@ -53,7 +54,7 @@ class EpochTask:
     def measure_owners(self, entries: pa.Table, converter: ReadingConverter, records: LakeRecords) -> pa.Table:
         """Add the metrics of customers or similar units to all entries. Only a customer's first entry has values."""
         rows = pa.Table.from_batches(converter.read_other_sources(records, UnitSlice(0, 1)), converter.schema)
-        counted = self._count_once(rows, converter)
+        counted = self._count_once(rows, entries, converter)
         owners = {
             "unit": entries[f"owner_{converter.sources[0].unit}"],
             "time": entries["time"],
@@ -69,9 +70,10 @@ class EpochTask:
             entries = entries.append_column(name, pa.array(column))
         return entries
 
-    def _count_once(self, readings: pa.Table, converter: ReadingConverter) -> pa.Table:
+    def _count_once(self, readings: pa.Table, calls: pa.Table, converter: ReadingConverter) -> pa.Table:
         corrected = converter.correct(readings, self.longest_window)
-        return CheckedEvents.of_readings(corrected.rows, self.longest_window).count_once()
+        counted = OutsideReadings(corrected.rows, calls, converter.flagless_columns).counted()
+        return CheckedEvents.of_readings(counted, self.longest_window).count_once()
 
     def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
         def in_slice(calls: pa.RecordBatch) -> pa.RecordBatch:
@@ -93,7 +95,7 @@ class EpochTask:
     def _compute_entries(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
         is_fact = all_calls["is_fact"]
         is_duplicate = mark_duplicates(all_calls.append_column("is_dropped", is_fact), self.longest_window)
-        counted = self._count_once(all_readings, self.readings)
+        counted = self._count_once(all_readings, all_calls, self.readings)
         calls, readings = sort_by_unit(all_calls, counted)
         calls = calls.without(is_duplicate[calls.rows] & ~calls["is_fact"])
 

@@ -73,7 +73,7 @@ class EpochConverter:
             {
                 **dict.fromkeys(["unit", "copy", *(f"owner_{name}" for name in self.owners)], pa.uint64()),
                 **dict.fromkeys(["time", "call_id", "request_key", "window_end", "checkpoint"], pa.int64()),
-                **dict.fromkeys(["bytes", "partition"], pa.int32()),
+                **dict.fromkeys(["bytes", "trace", "partition"], pa.int32()),
                 **dict.fromkeys(["version", "variation", "marks"], pa.uint16()),
                 **dict.fromkeys(["is_fact", "is_in_test", "is_left_out", *CALL_MARKS, *WINDOW_MARKS], pa.bool_()),
                 **dict.fromkeys(self.texts, pa.binary()),
@@ -98,6 +98,7 @@ class EpochConverter:
             "bytes": read_checksums(exposures),
             "call_id": ids["event_id"],
             "request_key": request_keys(ids["user_request_id"], ids["trace_id"]),
+            "trace": ids["trace_id"].astype(np.int32),
             "marks": marks,
             "fallback": CallMark.FALLBACK_USED.is_in(marks),
             "failed": CallMark.FAILED.is_in(marks),

@@ -15,20 +15,24 @@ from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
+from unit_metrics.entries.chunks import with_columns
 from unit_metrics.entries.findings import FindingBits
 from unit_metrics.entries.measuring import UNNAMED
+from unit_metrics.entries.outside_readings import REQUEST_CODE
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.entries.updates import find_redated
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.bills import BillRule, bill_names
 from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
+from unit_metrics.kernel.calls import Codes, request_keys
 from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import rank_versions, read_positions
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
+from unit_metrics.kernel.outside_events import UNASSIGNED, inherit_codes, request_codes
 from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.hashing import hash_ids
-from unit_metrics.lake.metrics import MetricGroup
+from unit_metrics.lake.metrics import MetricColumn, MetricGroup
 from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
@@ -79,6 +83,11 @@ class ReadingConverter:
     """Whether to count the retries in lists of calls. An agent's lists are larger than all other columns."""
 
     @cached_property
+    def flagless_columns(self) -> Sequence[MetricColumn]:
+        """The metrics that may read events without a flag."""
+        return [column for column in self.sources[0].columns if column.is_by_unit and not column.metric.table]
+
+    @cached_property
     def schema(self) -> pa.Schema:
         """The columns of readings. `metrics.sql` explains most of them."""
         metrics = [column for source in self.sources for column in source.columns]
@@ -98,6 +107,7 @@ class ReadingConverter:
                 "is_unpriced": pa.bool_(),
                 **dict.fromkeys(self.findings.columns, pa.int64()),
                 **({"retries": pa.int32()} if self.with_retries else {}),
+                **({REQUEST_CODE: pa.int32()} if self.flagless_columns else {}),
                 **OUTCOME_COLUMNS,
                 **{column.name: pa.float64() for column in metrics},
                 **{f"{column.name}_unreadable": pa.bool_() for column in metrics if column.unreadable_mark},
@@ -130,6 +140,8 @@ class ReadingConverter:
             columns = dict(zip(rows.column_names, rows.columns, strict=True))
             if with_findings:
                 columns |= self.findings.of_severe(rows, rows["severe_value"].to_numpy(zero_copy_only=False))
+            if self.flagless_columns:
+                columns[REQUEST_CODE] = _read_request_codes(rows)
             columns |= self._read_bills(rows)
             columns |= {
                 "version": rank_versions(rows["version"].to_numpy(zero_copy_only=False)),
@@ -156,6 +168,8 @@ class ReadingConverter:
         }
         if self.findings.guardrails:
             columns |= self.findings.of_events(events)
+        if self.flagless_columns:
+            columns[REQUEST_CODE] = np.zeros(len(rows), np.int32)
         if self.with_retries:
             columns["retries"] = pc.count_substring_regex(rows["listed_calls"].cast(pa.string()), _RETRIED_CALL)
         for column in self.sources[0].columns:
@@ -170,6 +184,9 @@ class ReadingConverter:
             return CorrectedReadings(self._without_offline(readings))
 
         columns = {name: readings[name].to_numpy().view(np.int64) for name in ("subject", "version", "copy", "time")}
+        if self.flagless_columns:
+            codes = inherit_codes(readings[REQUEST_CODE].to_numpy(), columns["subject"], columns["version"])
+            readings = with_columns(readings, **{REQUEST_CODE: codes})
         corrected = Versions(**columns, has_flag=readings["named"].to_numpy() != UNNAMED).correct(within)
         redated = find_redated(readings, corrected, self.offline)
         return CorrectedReadings(*map(self._without_offline, (_apply_corrections(readings, corrected), redated)))
@@ -221,6 +238,13 @@ def _apply_corrections(readings: pa.Table, corrected: Corrected) -> pa.Table:
     }
     rows = pa.table({name: changed.get(name, readings[name]) for name in readings.column_names})
     return rows.filter(pa.array(~corrected.is_replaced))
+
+
+def _read_request_codes(rows: pa.RecordBatch) -> Codes:
+    """Return the request codes of rows from `readings.sql`."""
+    request_ids, traces = (rows[name].fill_null(0).to_numpy().view(np.int64) for name in ("request_hash", "trace_hash"))
+    codes = request_codes(request_keys(request_ids, traces))
+    return np.where(is_set(rows["is_unassigned"]), np.int32(UNASSIGNED), codes)
 
 
 def _checksums(events: pa.RecordBatch) -> pa.Array:

@@ -18,11 +18,12 @@ readings AS (
     {% if with_findings %}
     UNION ALL BY NAME
     -- Severe events without a flag. Each row is its own event, since only their presence counts. If it names a request,
-    -- it has that request's time and variation.
+    -- it has that request's time and variation. The feedback of a run without an assignment counts only then.
     SELECT unit_id, false AS is_outcome, coalesce(requested_at, event_time) AS event_time, variation AS named,
         hash(topic, partition, "offset", generation) AS copy, 0 AS checksum, 0 AS bytes, guardrail, confirmed,
         "values"['value'] AS severe_value
     FROM severe LEFT JOIN named_requests USING (unit_id, user_request_id)
+    WHERE requested_at IS NOT NULL OR NOT source.is_unassigned(attributes)
     {% endif %}
 )
 SELECT * FROM readings WHERE {{ slice.contains_sql("unit_id") }}

@@ -81,6 +81,10 @@ def hash_subjects(
     return hash_rows(hash_ids(ids).view(np.int64), scope) & ~_HAS_ID | is_set(ids.is_valid())
 
 
+def has_event_id(subjects: Integers) -> Booleans:
+    return subjects & _HAS_ID > 0
+
+
 def read_marker(events: pa.Table, marker: str) -> Floats:
     """Return a marker among each event's values; NaN if the event lacks it."""
     return np.asarray(map_lookup(events["values"], marker), np.float64)
@@ -94,7 +98,7 @@ def has_own_time(read: Callable[[str], Floats]) -> Booleans:
 def _correct(rows: Versions, within: Duration) -> Corrected:
     count = len(rows.time)
     _, subject = np.unique(rows.subject, return_inverse=True)
-    has_id = rows.subject & _HAS_ID > 0
+    has_id = has_event_id(rows.subject)
     wanted = unit_time_keys(subject, rows.time)
     _, subject_and_time = np.unique(wanted, return_inverse=True)
     is_correction = _find_corrections(rows.version, subject, subject_and_time, has_id)

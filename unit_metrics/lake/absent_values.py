@@ -38,8 +38,11 @@ class AbsentValues:
 
     @cached_property
     def metrics(self) -> list[tuple[Contract, Metric]]:
+        """With `about: unit`, a metric declares that it has events outside of facts, so a fact's 0 could be false."""
         pairs = ((contract, metric) for contract in self.contracts for metric in contract.fact_metrics)
-        return [(contract, metric) for contract, metric in pairs if metric.missing is not None]
+        return [
+            (contract, metric) for contract, metric in pairs if metric.missing is not None and metric.about != "unit"
+        ]
 
     @cached_property
     def expenses(self) -> list[MetricColumn]:

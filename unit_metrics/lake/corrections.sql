@@ -5,10 +5,12 @@ if(contains(event_id, '~'), regexp_replace(event_id, {{ CONTENT_SUFFIX | literal
 -- The rows of a relation that count after corrections, which get the `copy` and `event_time` of their originals.
 -- kernel/corrections.py explains the rule and its terms. `flag` and `entries` give a row's flag key and list of values.
 -- If a row corrects an event that has reused an ID, `reused_at` is the time of that event. Otherwise it is NULL.
-CREATE MACRO source.corrected(relation, flag, entries, max_gap := {{ NEVER }}) AS TABLE
+-- `request` gives the column `request_code`, which corrections inherit as in kernel/outside_events.py.
+CREATE MACRO source.corrected(relation, flag, entries, max_gap := {{ NEVER }}, request := NULL::VARCHAR) AS TABLE
 WITH with_subject AS NOT MATERIALIZED (
     SELECT
         *,
+        request AS request_code,
         hash(flag, unit_id, kind, event, source.sent_id(event_id)) AS subject,
         if(source.value_of(entries, 'evidence.version') IS NULL, -1, greatest(source.value_of(entries, 'evidence.version'), 0)) AS version
     FROM query_table(relation)
@@ -22,6 +24,7 @@ with_role AS (
         list_has_any(list_transform(entries, lambda entry: entry.key), {{ OWN_TIME_MARKERS | texts }}) IS TRUE AS has_own_time,
         min(version) FILTER (NOT has_own_time) OVER (PARTITION BY subject) AS lowest,
         min(version) FILTER (NOT has_own_time) OVER (PARTITION BY subject, event_time) AS lowest_at_time,
+        max(request_code) FILTER (NOT has_own_time AND event_id IS NOT NULL) OVER (PARTITION BY subject) AS highest_code,
         NOT has_own_time AND (
             version > lowest AND (event_id IS NOT NULL OR lowest <= 1)
             OR version > lowest_at_time AND lowest_at_time < {{ MIN_TIME_VERSION }}
@@ -61,9 +64,10 @@ SELECT * EXCLUDE (subject, version), NULL::TIMESTAMPTZ AS reused_at FROM with_su
 UNION ALL
 SELECT * EXCLUDE (
     subject, version, has_own_time, lowest, lowest_at_time, is_correction, is_original, gap, matched_at, own, original,
-    first_used_at, is_relayed
+    first_used_at, is_relayed, highest_code
 ) REPLACE (
     original.copy AS copy,
+    if(version >= 0 AND NOT has_own_time AND (request_code IS NULL OR highest_code = 'unassigned'), highest_code, request_code) AS request_code,
     if(is_correction OR is_original AND flag IS NULL AND version >= 0, original.start, event_time) AS event_time
 ), if(is_correction AND NOT is_relayed, nullif(original.start, first_used_at), NULL)
 FROM with_original

@@ -12,6 +12,7 @@ from contracts.metrics.windows import MetricWindow
 from contracts.wire.markers import UNREADABLE_PREFIX
 from unit_metrics.kernel.aggregating import aggregate_sql, as_counted_sql
 from unit_metrics.kernel.bills import BillRule
+from unit_metrics.kernel.outside_events import checks_requests
 from unit_metrics.lake.conditions import conditions_sql, field_sql, in_entries, in_map, number_sql
 
 EventName = tuple[str, str]
@@ -43,6 +44,10 @@ class MetricColumn:
     @property
     def traits(self) -> AggregateTraits:
         return aggregate_traits(self.metric.aggregate)
+
+    @property
+    def checks_requests(self) -> bool:
+        return checks_requests(self.metric)
 
     @property
     def unreadable_mark(self) -> str | None:

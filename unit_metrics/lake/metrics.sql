@@ -9,6 +9,18 @@ they count, and `readings` lists them with their values. metrics.py defines `sou
 (kind = '{{ column.metric.reads }}' AND {{ "guardrail" if column.metric.reads == "guardrail" else "event" }} = {{ column.metric.event | literal }})
 {%- endmacro %}
 
+{# Whether an event counts for a metric of a flag, given its `request_code`. kernel/outside_events.py has the rule. #}
+{% macro counts_for_flag(column, flag_key) -%}
+{% if column.checks_requests %}
+(request_code IS NULL OR (unit_id, request_code) IN (
+    SELECT (unit_id, unnest(list_filter(['request ' || user_request_id, 'trace ' || trace_id], lambda code: code IS NOT NULL)))
+    FROM source.records WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure'
+))
+{%- else %}
+{{ "true" if column.metric.about == "unit" else "request_code IS DISTINCT FROM 'unassigned'" }}
+{%- endif %}
+{%- endmacro %}
+
 {# Whether a reading is in a metric's window. `age` is its time since the unit's entry, in µs. #}
 {% macro in_window(column) -%}
 age BETWEEN {{ column.metric.min_event_age }} AND {{ column.metric.window_us - 1 }}
@@ -62,7 +74,8 @@ A query in which a row is an event, or a row of a table. It has a `reading` for 
 corrections, and keeps only the copy that counts. `checksum` orders events of the same time. Events before `since` were deleted.
 `with_records=false` leaves out the events with a flag, which readouts read as arrays; see event_readings.py. It adds
 what a readout needs to choose among copies, with `bytes` in place of a checksum of the record, and the `values` of
-the events that meet the condition `is_bill`.
+the events that meet the condition `is_bill`. It also leaves `counts_for_flag` to the readout. With the events with a flag, the
+source must have one metric.
 An event without a timestamp has the time of its record.
 #}
 {% macro readings(source, flag_key, since, with_records=true, once_within=none, is_bill="false") %}
@@ -88,7 +101,8 @@ SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, copy,
     coalesce(checksum, (hash(unit_id, copy) >> 33)::INTEGER) AS checksum
     {% for column in source.columns %}
-    , {{ event_reading(column, has_maps=true) }} AS {{ column.name }}
+    {% set value = event_reading(column, has_maps=true) %}
+    , {{ "if(%s, %s, NULL)" % (counts_for_flag(column, flag_key), value) if with_records else value }} AS {{ column.name }}
     {% if column.unreadable_mark %}
     , {{ is_read(column) }} AND {{ column.is_unreadable(has_maps=true) }} AS {{ column.name }}_unreadable
     {% endif %}
@@ -97,9 +111,11 @@ SELECT
     , generation, "offset", event_id, (hash("values", attributes, nullif(event_time, record_time)) >> 33)::INTEGER AS bytes
     , "values"['evidence.version'] AS version, if(kind = 'outcome', event, NULL) AS event
     , list_has_any(map_keys("values"), {{ OWN_TIME_MARKERS | texts }}) AS has_own_time
+    , source.is_unassigned(attributes) AS is_unassigned
+    , if(user_request_id IS NULL, NULL, hash(user_request_id)) AS request_hash, if(trace_id IS NULL, NULL, hash(trace_id)) AS trace_hash
     , {{ source.is_unpriced }} AS is_unpriced, if({{ is_bill }}, user_request_id, NULL) AS user_request_id, if({{ is_bill }}, "values", NULL) AS "values"
     {% endif %}
-FROM {{ corrected("source.unit_records", 'NULL, map_entries("values")', once_within or (with_records and NEVER)) }}
+FROM {{ corrected("source.unit_records", 'NULL, map_entries("values"), request := source.request_code(attributes, user_request_id, trace_id)', once_within or (with_records and NEVER)) }}
 {{ "ANTI JOIN (SELECT unit_id, xor(copy, 1::UBIGINT) AS copy FROM steps) USING (unit_id, copy)" if has_steps }}
 WHERE {{ is_bill }} {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
 
@@ -125,7 +141,10 @@ FROM (
         {{ without_repeats(column) }} AS {{ column.name }}{{ "," if not loop.last }}
         {% endfor %}
     )
-    FROM (SELECT {{ record_columns(source) }}, request, delay, is_bill, call FROM steps {{ "WHERE dated_at >= " ~ since if since }})
+    FROM (
+        SELECT {{ record_columns(source) }}, request, delay, is_bill, call FROM steps
+        WHERE {{ counts_for_flag(source.columns[0], flag_key) }} {{ "AND dated_at >= " ~ since if since }}
+    )
 )
 {% endif %}
 {% endif %}
@@ -136,7 +155,7 @@ SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_st
     {% for column in source.columns %}
     , {{ fact_value(column) }} {{ ", false" if column.unreadable_mark }}
     {% endfor %}
-    {{ ", NULL, NULL, NULL, 0, NULL, NULL, NULL, NULL, NULL, NULL" if not with_records }}
+    {{ ", NULL, NULL, NULL, 0, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL" if not with_records }}
 FROM source.facts
 WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {% endif %}

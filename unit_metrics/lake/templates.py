@@ -7,7 +7,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import MAX_TIME
-from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS
+from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS, UNASSIGNED_ATTRIBUTE
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
 from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.kernel.arrays import NEVER
@@ -33,6 +33,7 @@ _ENVIRONMENT.globals |= {
     "CONTENT_SUFFIX": CONTENT_SUFFIX,
     "MIN_TIME_VERSION": MIN_TIME_VERSION,
     "OWN_TIME_MARKERS": OWN_TIME_MARKERS,
+    "UNASSIGNED_ATTRIBUTE": UNASSIGNED_ATTRIBUTE,
     "UNIT_EVENT_KEY": UNIT_EVENT_KEY,
     "COPY_KEY": COPY_KEY_SQL,
     "COPY_ORDER": COPY_ORDER_SQL,

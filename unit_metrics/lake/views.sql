@@ -54,6 +54,13 @@ LEFT JOIN source.contracts USING (contract_version);
 CREATE MACRO source.value_of(entries, name) AS
 entries[list_position(list_transform(entries, lambda entry: entry.key), name)].value;
 
+-- Whether an event without a flag is the feedback of a run without an assignment.
+CREATE MACRO source.is_unassigned(attributes) AS attributes[{{ UNASSIGNED_ATTRIBUTE | literal }}] IS NOT NULL;
+
+-- The request code of such an event, as a text; see kernel/outside_events.py. `unassigned` is the highest text.
+CREATE MACRO source.request_code(attributes, request_id, trace_id) AS
+if(source.is_unassigned(attributes), 'unassigned', coalesce('request ' || request_id, 'trace ' || trace_id));
+
 {% include "lake/corrections.sql" %}
 
 
@@ -126,7 +133,10 @@ QUALIFY "values"['evidence.deleted'] IS NULL
 
 -- A row is such an event that no correction replaces.
 CREATE VIEW source.current_unit_events WITH (defer_binding) AS
-FROM source.corrected('source.unit_records', NULL, map_entries("values"), max_gap := source.longest_window(NULL, event));
+FROM source.corrected(
+    'source.unit_records', NULL, map_entries("values"), max_gap := source.longest_window(NULL, event),
+    request := source.request_code(attributes, user_request_id, trace_id)
+);
 
 -- A row is an outcome without a flag that names its request, once, in the form of source.records. Its `copy` differs in
 -- the last bit from that in source.unit_records, since an event with a flag may have the same name and ID.

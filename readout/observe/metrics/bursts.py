@@ -23,8 +23,9 @@ def find_burst(reader: SnapshotReader, cohort: Cohort, metric: Metric, unit_id: 
     entered = entry_span(cohort.units)
     if entered is None or metric.table:
         return None
-    query = render("cohorts/unit_readings.sql", column=MetricColumn("reading", "", metric, None, is_by_unit=True))
-    parameters = {"flag_key": cohort.history.contract.flag_key, "unit_id": unit_id, "since": entered.since}
+    column = MetricColumn("reading", "", metric, None, is_by_unit=True)
+    query = render("cohorts/unit_readings.sql", column=column, flag_key=cohort.history.contract.flag_key)
+    parameters = {"unit_id": unit_id, "since": entered.since}
     rows = sorted(reader.for_unit(unit_id).query(query, parameters))
     times = np.array([time for time, _ in rows], np.int64)
     amounts = np.array([abs(amount) for _, amount in rows], float)

@@ -21,6 +21,8 @@ CAVEATS: Final[Mapping[str, str]] = {
 
 OUTAGE: Final = "its records from an outage are left out, with the outcomes of calls made during the outage"
 
+OUTSIDE: Final = "its feedback on requests outside this flag is left out"
+
 NOT_COMPARED: Final = "it entered while only one of the compared variations got new units"
 
 

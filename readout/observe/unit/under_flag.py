@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -15,6 +15,7 @@ from readout.observe.unit.explanations import (
     CAVEATS,
     NOT_COMPARED,
     OUTAGE,
+    OUTSIDE,
     as_other_unit,
     caveats,
     explain_exclusion,
@@ -24,9 +25,13 @@ from readout.observed import metrics_by_role
 from readout.unit_result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.eligibility import lacks_eligible_segment, matching_exclusions
+from unit_metrics.kernel.outside_events import checks_requests
 from unit_metrics.tasks.reader import SnapshotReader
 
 Row = Mapping[str, Any]
+
+_UNASSIGNED: Final = "unassigned"
+"""The `request_code` of the feedback of a run without an assignment."""
 
 
 class UnitRows(NamedTuple):
@@ -52,7 +57,8 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: Exper
         return not_counted
 
     events_since = to_datetime(entry.population.horizon.events_since)
-    has_outcome_without_flag = any(record.fate == "by_unit" and record.kind == "outcome" for record in records)
+    without_flag = [row for row in rows if row["fate"] == "by_unit" and row["request_code"] != _UNASSIGNED]
+    has_outcome_without_flag = any(row["kind"] == "outcome" for row in without_flag)
     has_outcome = entry.has("answered") or has_outcome_without_flag
     is_open = entry.entered_at + _duration(history.contract.window.minimum) > entry.known_until
     incidents = [text for mark, text in CAVEATS.items() if entry.has(mark)]
@@ -60,6 +66,8 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: Exper
     if len(counted_rows) < len(rows):
         incidents.append(OUTAGE)
     metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric)]
+    if any(_leaves_out_feedback(metric, counted_rows, entry) for metric in metrics):
+        incidents.append(OUTSIDE)
     return UnitUnderFlag(
         flag_key=flag_key,
         counts_as=entry.variation,
@@ -135,7 +143,7 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
     exposed_variations = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
     # A record that names a variation to which the unit was never exposed is in no metric.
     matching_rows = [row for row in rows if row["variation"] is None or row["variation"] in exposed_variations]
-    source_rows = [row for row in matching_rows if _reads(metric, row, entry)]
+    source_rows = [row for row in _without_outside(metric, matching_rows) if _reads(metric, row, entry)]
     # List no records if the metric is about another kind of unit, such as this unit's customer.
     if metric.unit != entry.attribute:
         source_rows = []
@@ -156,6 +164,21 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
         measured_in=metric.measured_in,
         left_out=left_out,
     )
+
+
+def _leaves_out_feedback(metric: Metric, rows: Sequence[Row], entry: UnitEntry) -> bool:
+    read_rows = [row for row in rows if row["kind"] == "exposure" or _reads(metric, row, entry)]
+    return len(_without_outside(metric, read_rows)) < len(read_rows)
+
+
+def _without_outside(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
+    """Leave out the events without a flag that do not count for this flag; see `kernel.outside_events`."""
+    if not checks_requests(metric):
+        return [row for row in rows if metric.about == "unit" or row["request_code"] != _UNASSIGNED]
+    exposures = [row for row in rows if row["kind"] == "exposure"]
+    codes = {None, *(f"request {row['user_request_id']}" for row in exposures)}
+    codes.update(f"trace {row['trace_id']}" for row in exposures)
+    return [row for row in rows if row["request_code"] in codes]
 
 
 def _reads(metric: Metric, row: Row, entry: UnitEntry) -> bool:
