@@ -118,6 +118,40 @@ def test_a_forgotten_id_is_in_no_file_and_other_units_remain(
     world.assert_sound()
 
 
+def publish_requests_without_a_user(world: World, *request_ids: str) -> None:
+    for request_id in request_ids:
+        for event in ("ai_unassigned_request", "done"):
+            world.publish(unit_event(f"request:{request_id}", 0, event, userRequestId=request_id))
+    world.work()
+
+
+@pytest.mark.parametrize(("user", "keep_facts"), [("ada", False), ("user_01001", False), ("user_01001", True)])
+def test_requests_that_are_named_after_a_user_go_with_the_user(tmp_path: Path, user: str, *, keep_facts: bool) -> None:
+    world = World(tmp_path, 1)
+    publish_requests_without_a_user(world, f"{user}:3", f"{user}/5f0c-11", "bob:3")
+
+    erased = forget(world, user, keep_facts=keep_facts)
+
+    assert (files_naming(world, f"request:{user}"), erased.remaining, erased.not_found) == ([], [], [])
+    rows = world.query("SELECT unit_id = 'request:' || user_request_id FROM unit_events")
+    assert rows == [(True,)] * (6 if keep_facts else 2)
+    world.assert_sound()
+
+
+def test_requests_that_may_be_other_peoples_stay_without_the_id(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    mentioning = ["jo.ann@x.org:3", "ann@x.org:bob:3", "chat-ann@x.org-3"]
+    publish_requests_without_a_user(world, *mentioning, "joann@x.orgs:3", "42:3", "ada2:3")
+
+    erased = forget(world, "ann@x.org", "42", "ada")
+
+    rows = world.query("SELECT DISTINCT unit_id FROM unit_events WHERE unit_id = 'request:' || user_request_id")
+    unchanged = {unit for (unit,) in rows if "forgotten-" not in unit}
+    assert (len(rows), unchanged) == (6, {"request:joann@x.orgs:3", "request:42:3", "request:ada2:3"})
+    assert erased.remaining == []
+    world.assert_sound()
+
+
 def test_ids_that_are_not_found_or_cannot_be_removed_are_reported(tmp_path: Path) -> None:
     world = World(tmp_path, 1)
     world.contract = contract(FLAG + "# asked for by cust_0042\n")
