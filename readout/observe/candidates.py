@@ -139,14 +139,18 @@ class CandidateReader:
             "doubted_ids": id_scopes if self._doubted_ids else [],
             "bills": [*filter(self._changes, [BILL_RECOUNTS[BillRule.COPIES]])],
             "equal_calls": [*filter(self._changes, [BILL_RECOUNTS[BillRule.FURTHER_CALLS]])],
-            "outside": [*filter(self._changes_any_unit, OUTSIDE_RECOUNTS.values())],
             "outage": [outage_scope(self.candidate)] if self._outages else [],
         }
-        recounts = {
-            cause: [replace(self, scope=scope, _measurements={})._sample for scope in own_scopes]  # noqa: SLF001 - own class
-            for cause, own_scopes in scopes.items()
+        recounts = {cause: [*map(self._recount_sampler, own_scopes)] for cause, own_scopes in scopes.items()}
+        outside = {
+            about: self._recount_sampler(scope)
+            for about, scope in OUTSIDE_RECOUNTS.items()
+            if any(self._changes(scope, unit) for unit in self._kinds_of_unit)
         }
-        return SecondSampler(recounts, _find_undeclared(self._periods))
+        return SecondSampler(recounts, outside, _find_undeclared(self._periods))
+
+    def _recount_sampler(self, scope: str) -> Callable[[Metric | RatioMetric], SamplePair]:
+        return replace(self, scope=scope, _measurements={})._sample  # noqa: SLF001 - own class
 
     @property
     def _outages(self) -> Sequence[TimeSpan]:
@@ -155,9 +159,6 @@ class CandidateReader:
     def _changes(self, recount: str, unit: str | None = None) -> bool:
         """Return whether a recount changes any unit."""
         return recount in self._cohort(unit=unit).units.control.entries.changed_scopes
-
-    def _changes_any_unit(self, recount: str) -> bool:
-        return any(self._changes(recount, unit) for unit in self._kinds_of_unit)
 
     @property
     def _kinds_of_unit(self) -> list[str | None]:

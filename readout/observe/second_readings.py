@@ -6,6 +6,7 @@ from functools import partial
 
 import numpy as np
 
+from contracts.flag_files.fields import EventSubject
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.traits import is_declared_optional, reads_yes_or_no
 from readout.observe.metrics.samples import MetricSampler
@@ -22,20 +23,21 @@ class SecondSampler:
 
     recounts: Mapping[str, Sequence[Callable[[Metric | RatioMetric], SamplePair]]]
     """For each cause, the functions that sample a metric in its recounts."""
+    outside: Mapping[EventSubject, Callable[[Metric | RatioMetric], SamplePair]]
+    """The same for each value of `about` that would change a unit."""
     undeclared_spans: Sequence[TimeSpan]
 
     def sample(self, sampler: MetricSampler, metric: Metric | RatioMetric) -> dict[str, list[SamplePair]]:
         """Return the samples of each cause that applies, given the sampler of the metric's own figures."""
-        recounts = dict(self.recounts)
-        if not any(_may_have_outside_events(sampler, part) for part in metric.parts):
-            recounts.pop("outside", None)
         by_cause = {
             "undeclared_split": [sampler.without(self.undeclared_spans).pair()] if self.undeclared_spans else [],
             "attrition": [*filter(None, [sample_after_attrition(sampler, metric)])],
             "absent": [*_sample_with_zeros(sampler, metric)],
             "scale": [*_sample_ratings(sampler, metric)],
-            **{cause: [sample(metric) for sample in samplers] for cause, samplers in recounts.items()},
+            **{cause: [sample(metric) for sample in recounts] for cause, recounts in self.recounts.items()},
         }
+        if any(_may_have_outside_events(sampler, part) for part in metric.parts):
+            by_cause |= {f"about_{about}": [sample(metric)] for about, sample in self.outside.items()}
         return {cause: pairs for cause, pairs in by_cause.items() if pairs}
 
 

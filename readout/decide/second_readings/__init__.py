@@ -9,7 +9,7 @@ To add a reading, subclass `SecondReading` in one of these modules. If it needs 
 """
 
 from contracts.flags import Metric, RatioMetric
-from readout.decide.second_readings import calls, history, records, times, units, values  # noqa: F401 - subclasses
+from readout.decide.second_readings import calls, history, outside_events, records, times, units, values  # noqa: F401 - subclasses
 from readout.decide.second_readings.comparison_context import ComparisonContext
 from readout.decide.second_readings.reading import SecondReading
 from readout.observed import MetricStats

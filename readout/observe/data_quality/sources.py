@@ -19,6 +19,7 @@ from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.attribute_names import read_attribute_names
 from unit_metrics.history.silences import MIN_EXPECTED_HITS
+from unit_metrics.kernel.outside_events import checks_requests
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.conditions import field_sql, in_entries, in_map
 from unit_metrics.lake.warehouse_views import relation_name
@@ -31,7 +32,7 @@ _EVENTS: Final = """
     UNION ALL
     SELECT unit_id, event_time, {in_map} IS NOT NULL
     FROM source.current_unit_events
-    WHERE kind = 'outcome' AND event = $event
+    WHERE kind = 'outcome' AND event = $event AND ($with_unassigned OR request_code IS DISTINCT FROM 'unassigned')
 """
 
 _SUMMARY: Final = """
@@ -141,6 +142,7 @@ def _read_delivered(population: ExperimentPopulation, metric: Metric, entered: T
     else:
         rows = _EVENTS.format(in_entries=field_sql(metric, in_entries), in_map=field_sql(metric, in_map))
         parameters |= {"flag_key": population.history.contract.flag_key, "event": metric.event}
+        parameters["with_unassigned"] = metric.about == "unit"
     [counts] = population.reader.undivided.query(_SUMMARY.format(rows=rows), parameters)
     return _DeliveredRows(*counts)
 
@@ -164,8 +166,9 @@ def _join_problem(metric: Metric, cohort: Cohort, measured: CohortMeasurement, d
     if field := filtered_as_false(metric):
         cause = f"no {metric.event} of a {unit_name} has {field}: false"
         return f"{cause}; if the service leaves out false, {filter_fix(metric)}"
+    joined = "request" if checks_requests(metric) else unit_name
     return (
-        f"none of {delivered.with_field:,} {metric.event} events joins a {unit_name} of {' or '.join(cohort.names)} "
+        f"none of {delivered.with_field:,} {metric.event} events joins a {joined} of {' or '.join(cohort.names)} "
         f"within the metric's window; one event has the ID {delivered.example!r}"
     )
 

@@ -1,0 +1,72 @@
+"""The second reading of events about requests outside the flag. `tests/one_meaning` has which events count."""
+
+import pytest
+
+from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
+from tests.support.readout.releases import MINUTE, metric, row, said
+from tests.support.readout.scenarios import better, guarded
+from unit_metrics.entries.computing import EntryComputer
+
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+
+QUESTION = "Is each event only about its own request?"
+MARK = {"attributes": {UNASSIGNED_ATTRIBUTE: "true"}}
+HELPED = metric("helped", "mean", "mean", "increase", event="survey", margin="12%")
+CANCELLED = metric(None, "proportion", "happened", "decrease", event="cancelled", margin=0.05)
+
+
+def play_survey(root, loss, requests=("own", *"abcde"), **fields):
+    play = guarded(root, extra=HELPED)
+    for day, unit, variation, rate in better(play):
+        play.call(day, unit, variation, rate, ran={"userRequestId": f"{unit} own"})
+        for request in requests:
+            helped = play.rng.random() < 0.65 - loss * (request == "own" and variation == "candidate")
+            named = {"userRequestId": f"{unit} {request}", "eventId": request, **fields}
+            play.send("outcomes", day + MINUTE, unit, None, event="survey", helped=bool(helped), **named)
+    return play
+
+
+def play_help_bot(root, loss):
+    play = guarded(root, extra=CANCELLED)
+    for day, unit, variation, rate in better(play):
+        play.call(day, unit, variation, rate)
+        if play.rng.random() < 0.1 + loss * (variation == "candidate"):
+            play.send("outcomes", day + MINUTE, unit, None, event="cancelled", userRequestId="bot", **MARK)
+    return play
+
+
+@pytest.mark.parametrize(
+    ("serve", "proposals"),
+    [(play_survey, {"request": "pause", "unit": "expand"}), (play_help_bot, {"request": "expand", "unit": "pause"})],
+)
+def test_harm_under_one_reading_holds_a_winner_until_the_metric_has_either_answer(tmp_path, serve, proposals):
+    play = serve(tmp_path, loss=0.2)
+    held = play.read()
+    assert (held.proposal, row(held, "extra").cause) == ("continue", "outside"), said(held)
+    assert [question.text for question in held.questions] == [QUESTION]
+
+    metrics = play.fields["metrics"]
+    for about, proposal in proposals.items():
+        play.edit(metrics=metrics | {"extra": metrics["extra"] | {"about": about}})
+        answered = play.read()
+        assert (answered.proposal, [*answered.questions]) == (proposal, []), said(answered)
+
+
+@pytest.mark.parametrize("serve", [play_survey, play_help_bot])
+def test_a_healthy_winner_is_not_asked(tmp_path, serve):
+    result = serve(tmp_path, loss=0).read()
+    assert (result.proposal, [*result.questions]) == ("expand", []), said(result)
+
+
+def test_a_metric_with_only_marked_events_says_how_to_count_them(tmp_path):
+    result = play_survey(tmp_path, loss=0, requests="a", **MARK).read()
+    assert row(result, "extra").value is None
+    assert "With all of them (about: unit), the result is" in said(result)
+
+
+def test_events_about_the_flags_own_requests_are_counted_once(tmp_path, monkeypatch):
+    counts = []
+    count = EntryComputer._count
+    monkeypatch.setattr(EntryComputer, "_count", lambda *args: counts.append(args) or count(*args))
+    assert play_survey(tmp_path, loss=0, requests=["own"]).read().proposal == "expand"
+    assert len(counts) == 1
