@@ -38,6 +38,8 @@ class Request:
     began: float
     calls: list[Call]
     solved: bool | None
+    is_first: bool
+    """Whether it is the user's first request."""
     follow_ups: list[FollowUp] = field(default_factory=list)
     left_out: set[str] = field(default_factory=set)
     """The fields that no event has."""

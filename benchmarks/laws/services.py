@@ -96,8 +96,10 @@ class Service:
             file["experiment"]["metrics"][name] = {key: value for key, value in metric.items() if value is not None}
         file["experiment"]["guardrailMetrics"] += self.shapes[:1]
         if self.ambiguity and (guardrail := AMBIGUITIES[self.ambiguity].guardrail):
-            file["experiment"]["metrics"][self.ambiguity] = guardrail | {"window": "1h"}
+            file["experiment"]["metrics"][self.ambiguity] = {"window": "1h"} | guardrail
             file["experiment"]["guardrailMetrics"].append(self.ambiguity)
+        if self.ambiguity:
+            file["experiment"] |= AMBIGUITIES[self.ambiguity].experiment or {}
         return json.dumps(file, default=str)
 
     def events(self) -> list[Event]:
@@ -143,7 +145,7 @@ class Service:
         cost = 0.003 * luck.lognormvariate(0, 0.2) * (1.6 if truth == "dearer" else 1)
         outcome = {"latencyMs": latency, "estimatedCost": cost * (self.cost_sign if is_candidate else 1)}
         answer = Call({"modelRoute": MODELS[variation]}, outcome | {"outputTokens": 200})
-        request = Request(number, began, [answer], solved=luck.random() < skill + gain)
+        request = Request(number, began, [answer], solved=luck.random() < skill + gain, is_first=is_first)
 
         pays, amount, is_lost = luck.random() < self.paying_share, luck.uniform(10, 30), luck.random() < self.lost_share
         if is_first and pays and not (is_candidate and is_lost):

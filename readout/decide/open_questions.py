@@ -28,13 +28,9 @@ def find_decisive_doubts(
         return []
 
     is_held = _advise_at_best(assessment).step != advice.step
-    holding = {reason.question for reason in advice.reasons if is_held}
+    holding = {reason.text for reason in advice.reasons if is_held}
     may_stop = advice.step not in {*STOP_STEPS, "keep_control", "remove_route"}
-    return [
-        doubt
-        for doubt in doubts
-        if doubt.question and (doubt.question.id in holding or (doubt.may_be_harm and may_stop))
-    ]
+    return [doubt for doubt in doubts if str(doubt) in holding or (doubt.may_be_harm and may_stop)]
 
 
 def list_questions(observed: ObservedRelease, doubts: Mapping[str, Sequence[ReleaseObjection]]) -> list[QuestionRow]:

@@ -1,4 +1,4 @@
-"""When a second reading asks, and what it costs. `tests/test_questions.py` applies the answers."""
+"""When a second reading asks, and what it costs. `test_questions.py` applies the answers."""
 
 import json
 

@@ -83,11 +83,10 @@ class WithUnitlessEvents(SecondReading):
     @property
     def question(self) -> Question:
         of_any_check = "" if self.records.event else ", and may be of any check"
-        publish = "import them with their unitId" if self.context.observed.imported else "replay them with their unitId"
         return Question(
             "Are they guests'?",
             yes=f"run evidence dlq waive --like {self.records.example} --all-flags --why guests",
-            no=publish,
+            no="replay them with their unitId",
             condition=f"with those events in {self.context.names.candidate}",
             seen=f"{count_of(self.records.count, 'event', 'were')} rejected without a unit{of_any_check}.",
             rule="refused",

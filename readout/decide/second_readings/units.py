@@ -14,6 +14,7 @@ from readout.decide.second_readings.comparison_context import ComparisonContext
 from readout.decide.second_readings.reading import SecondReading, SecondResult
 from readout.format import capitalize_first, moment
 from readout.observed import InfluentialUnit, MetricStats
+from readout.result import GOOD_VERDICTS
 from readout.statistics import CUSTOMER_LEVEL
 
 
@@ -22,7 +23,7 @@ class WithoutDominantUnit(SecondReading):
     """Leaves out a unit or customer with a large share, which may be a bot.
 
     Large customers are ordinary, and without one the interval is wider. So a customer counts only if the effect is
-    significantly lower without it.
+    significantly different without it.
     """
 
     cause = "dominant"
@@ -64,21 +65,26 @@ class WithoutDominantUnit(SecondReading):
 
     def judge(self, criteria: ComparisonCriteria) -> SecondResult:
         result = super().judge(criteria)
-        is_ordinary = self.dominant.attribute is not None and not self._lowers_effect()
-        return result.only_objecting(objects=False) if is_ordinary else result
+        if self.dominant.attribute is None:
+            return result
+        shift = self._significant_shift()
+        hides_a_win = shift > 0 and compare(self.stats.overall, self.metric, criteria).finding not in GOOD_VERDICTS
+        return result if shift < 0 or hides_a_win else result.only_objecting(objects=False)
 
-    def _lowers_effect(self) -> bool:
-        """Make Hausman's test: leaving out ordinary units moves an effect by the root of the gain in its variance.
+    def _significant_shift(self) -> float:
+        """Return by how much the candidate's gain rises without the customer; 0 if chance explains that.
 
-        If the effect is 8 ± 3 points with a customer, and ± 5 without it, chance explains a fall of up to 4 points.
+        This is Hausman's test: leaving out ordinary units moves an effect by the root of the rise in its variance. If
+        the gain is 8 ± 3 points with a customer, and ± 5 without it, chance explains a shift of up to 4 points.
         """
         pairs = (self.stats.overall, self.pair)
         with_all, without = (compare(pair, self.metric, ComparisonCriteria(CUSTOMER_LEVEL)).effect for pair in pairs)
         if with_all is None or without is None:
-            return True
+            return 0
         whole, rest = (effect.absolute.towards(self.metric.goal) for effect in (with_all, without))
-        gained_variance = (rest.high - rest.low) ** 2 - (whole.high - whole.low) ** 2
-        return whole.estimate - rest.estimate > math.sqrt(max(gained_variance, 0)) / 2
+        by_chance = math.sqrt(max((rest.high - rest.low) ** 2 - (whole.high - whole.low) ** 2, 0)) / 2
+        shift = rest.estimate - whole.estimate
+        return shift if abs(shift) > by_chance else 0
 
 
 class WithEqualWeights(SecondReading):
