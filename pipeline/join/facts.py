@@ -27,7 +27,7 @@ from sinks.formats.arrays import (
 )
 from sinks.formats.tables import FACTS
 from unit_metrics.kernel.calls import has_route_drift
-from unit_metrics.kernel.eligibility import find_excluded, is_other_unit
+from unit_metrics.kernel.eligibility import find_excluded_segments, find_excluded_units, is_other_unit
 
 _ROUTE: Final = ("assignment_unit", *ROUTE_COLUMNS)
 _EXPOSURE_COLUMNS: Final = sorted({"variation", "segments", "attributes", *_ROUTE, *STEP_COLUMNS})
@@ -102,7 +102,7 @@ class FactBuilder:
 
         unit = contract.zip_with(DictionaryColumn.encode(exposures["assignment_unit"]))
         self._count("assignment_unit_mismatch", fact[unit.where(is_other_unit)])
-        self._count("excluded_unit", fact[find_excluded(contract, exposures)])
+        self._count("excluded_unit", fact[find_excluded_segments(contract, exposures)])
 
     def _count(self, name: CountColumn | Mark, fact: Integers) -> None:
         self._counts[name] += np.bincount(fact, minlength=len(self._start))
@@ -116,6 +116,7 @@ class FactBuilder:
     def rows(self, fact_range: slice, openers: pa.Table, partition: int, checkpoint: int) -> pa.Table:
         """Return some facts, given the exposures that opened their windows."""
         contract = self._contract.take(fact_range)
+        self._counts["excluded_unit"][fact_range] += find_excluded_units(contract, openers)
         marked = np.column_stack([self._counts[mark][fact_range] > 0 for mark in MARKS])
         row, mark = np.nonzero(marked)
 

@@ -69,6 +69,6 @@ def test_each_printed_answer_ends_the_hold(tmp_path_factory, name, way):
             continue
 
         result = test.read()
-        assert result.questions == []
+        assert not result.questions
         if expected:  # an import cannot continue
             assert result.proposal == (None if (way, expected) == ("imported", "continue") else expected)

@@ -26,7 +26,7 @@ from unit_metrics.kernel.calls import (
     read_reported_marks,
     request_keys,
 )
-from unit_metrics.kernel.eligibility import find_excluded, is_other_unit
+from unit_metrics.kernel.eligibility import find_excluded, find_excluded_units, is_other_unit
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.lake.hashing import hash_ids
 from unit_metrics.lake.metrics import MetricColumn
@@ -137,16 +137,14 @@ class EpochConverter:
 
         time = to_microseconds(rows[time_column])
         is_in_test = np.zeros(len(rows), bool)
-        is_left_out = np.zeros(len(rows), bool)
+        current = DictionaryColumn(version.codes, [newest[contract.experiment_key] for contract in contracts])
+        is_left_out = find_excluded_units(current, rows)
         for code, contract in enumerate(contracts):
             is_of_version = version.codes == code
             is_in_test |= is_of_version & is_during(self.tests.get(contract.version, ()), time)
             for excluded in newest[contract.experiment_key].excluded_values:
                 values = DictionaryColumn.encode(map_lookup(rows["attributes"], excluded.attribute))
                 is_left_out |= is_of_version & values.where({excluded.value}.__contains__)
-            if excluded_units := newest[contract.experiment_key].excluded_units:
-                units = DictionaryColumn.encode(rows["unit_id"])
-                is_left_out |= is_of_version & units.where(excluded_units.__contains__)
 
         columns = {
             "unit": hash_ids(rows["unit_id"]),

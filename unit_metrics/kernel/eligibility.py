@@ -11,6 +11,8 @@ from contracts.flag_files.exclusions import AttributeValue, Exclusion
 from contracts.flags import Contract, unit_kind
 from sinks.formats.arrays import Booleans, DictionaryColumn, as_array, map_lookup
 from sinks.sql_text import literal, string_list
+from unit_metrics.kernel.arrays import hash_texts
+from unit_metrics.kernel.event_rows import read_unit_hashes
 
 
 def exclusion_columns(contract: Contract) -> set[str]:
@@ -20,7 +22,22 @@ def exclusion_columns(contract: Contract) -> set[str]:
 
 
 def find_excluded(contract: DictionaryColumn, exposures: pa.Table | pa.RecordBatch) -> Booleans:
-    """Return which exposures are excluded, or name segments but not the eligible segment."""
+    """Return which exposures take no part in the test."""
+    return find_excluded_segments(contract, exposures) | find_excluded_units(contract, exposures)
+
+
+def find_excluded_units(contract: DictionaryColumn, rows: pa.Table | pa.RecordBatch) -> Booleans:
+    """Return which rows are of a unit in `excludedUnits`."""
+    is_excluded = np.zeros(len(rows), bool)
+    for code, version in enumerate(contract.values):
+        if version.excluded_units:
+            hashes = hash_texts(pa.array(sorted(version.excluded_units)))
+            is_excluded |= (contract.codes == code) & np.isin(read_unit_hashes(rows), hashes)
+    return is_excluded
+
+
+def find_excluded_segments(contract: DictionaryColumn, exposures: pa.Table | pa.RecordBatch) -> Booleans:
+    """Return which exposures match an exclusion, or name segments but not the eligible segment."""
     segments = as_array(exposures["segments"])
     row = pc.list_parent_indices(segments).to_numpy()
     named = contract.take(row).zip_with(DictionaryColumn.encode(segments.flatten()))
@@ -34,9 +51,6 @@ def find_excluded(contract: DictionaryColumn, exposures: pa.Table | pa.RecordBat
     for attribute in {excluded.attribute for version in contract.values for excluded in version.excluded_values}:
         values = DictionaryColumn.encode(map_lookup(exposures["attributes"], attribute))
         is_excluded |= contract.zip_with(values).where(partial(_excludes_value, attribute))
-    if any(version.excluded_units for version in contract.values):
-        units = contract.zip_with(DictionaryColumn.encode(exposures["unit_id"]))
-        is_excluded |= units.where(lambda contract, unit_id: unit_id in contract.excluded_units)
     return is_excluded
 
 

@@ -69,9 +69,13 @@ def read_event_rows(contract: Contract, events: pa.Table) -> EventRows:
         names = DictionaryColumn.encode(events["variation"])
         variation = names.map_to_integers(lambda name: numbers.get(name, ANY_VARIATION))
 
+    return EventRows(to_microseconds(events["event_time"]), truncate_unit_hashes(read_unit_hashes(events)), variation)
+
+
+def read_unit_hashes(events: pa.Table | pa.RecordBatch) -> Integers:
+    """Return the hash of each event's unit. Rollback rules read these hashes in place of the IDs."""
     is_hashed = "unit_hash" in events.column_names
-    hashes = events["unit_hash"].to_numpy().view(np.int64) if is_hashed else hash_texts(events["unit_id"])
-    return EventRows(to_microseconds(events["event_time"]), truncate_unit_hashes(hashes), variation)
+    return events["unit_hash"].to_numpy().view(np.int64) if is_hashed else hash_texts(events["unit_id"])
 
 
 def truncate_unit_hashes(hashes: Integers) -> Integers:

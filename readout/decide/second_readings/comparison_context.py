@@ -52,8 +52,8 @@ class ComparisonContext:
         if self.observed.imported:
             return f"{fix}, and import the corrected file with --replace"
         if self.observed.plan:
-            flag_key = self.observed.flag_key
-            return f"{fix}, and start over with {command('stop', flag_key)} and {command('advance', flag_key)}"
+            stop, advance = (command(step, self.observed.flag_key) for step in ("stop", "advance"))
+            return f"{fix}, and start over with {stop} and, once that has taken effect, {advance}"
         return f"{fix}, and let the state ab begin after that fix"
 
 

@@ -9,9 +9,9 @@ from ruamel.yaml import YAML
 
 from benchmarks.laws.services import DAYS, FLAG_KEY
 from benchmarks.releases.scenario import microseconds_of, time_of
-from contracts.flags import ContractBook, load_contract
-from contracts.releases.planned_flags import PlannedFlag
 from benchmarks.releases.worker import LocalWorker
+from contracts.flags import load_contract
+from contracts.releases.planned_flags import PlannedFlag
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from responder.release.approvals import new_step
@@ -60,7 +60,7 @@ class RunningTest:
                 block.update(YAML(typ="safe").load("{" + fields.replace(" and ", ", ") + "}"))
         self.deploy()
 
-    def start_over(self, answer, fixed_service):
+    def start_over(self, answer, _fixed_service):
         """Drop the events from before a fix, if an answer says so. Return whether it does."""
         if not answer.endswith("let the state ab begin after that fix"):
             return False
@@ -91,11 +91,13 @@ class RunningTest:
 class PlannedTest(RunningTest):
     """The A/B test of a release plan."""
 
-    def start_over(self, answer, fixed_service):
-        commands = re.search(r"start over with (.+) and (.+)", answer)
-        if commands:
-            for command in commands.groups():
-                self.follow(f"run {command}")
+    def start_over(self, answer, _fixed_service):
+        commands = re.search(r"start over with (.+) and, once that has taken effect, (.+)", answer)
+        steps = ContractStore(LocalStorage(self.lake)).steps
+        for command in commands.groups() if commands else ():
+            self.follow(f"run {command} --yes")
+            records = steps.read(FLAG_KEY)  # as the responder would
+            steps.append(records[-1].settled("verified", time_of(DAYS), ""), records)
             self.deploy()
         return bool(commands)
 
@@ -133,7 +135,7 @@ class ImportedTest(RunningTest):
         self.follow(f"run {self._command} --replace")
         return True
 
-    def deploy(self, day=DAYS):
+    def deploy(self):
         self.path.write_text(self._contract().text)
         ended = self.run(self._command)
         assert ended.returncode in {0, 4}, ended  # 4: some rows are invalid

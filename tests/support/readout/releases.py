@@ -78,6 +78,7 @@ class Play:
         }
         routes = {name: route for name, route in (routes | fields.pop("routes", {})).items() if route}
         assignment = {"unit": "user", "exclusions": fields.pop("exclusions")}
+        assignment |= {name: fields.pop(name) for name in ("excludedUnits",) if name in fields}
         flag = {"key": "route", "type": "json", "variations": routes, "assignment": assignment}
         flag |= {name: fields.pop(name) for name in ("bills", "callEvent", "findings") if name in fields}
         return load_contract(json.dumps({"flag": flag, "experiment": fields}), "route.yaml")

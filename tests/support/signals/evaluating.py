@@ -16,5 +16,5 @@ def fired(play, day, *, close=False):
     signals = SignalStore(play.storage)
     evaluator = WindowEvaluator(play.storage, signals, topics=lambda: offsets, clock=lambda: now, out_of_orderness=0)
     found = [*evaluator.evaluate([play.contract()])]
-    assert not any(evaluator.problems.values())
+    assert not any(evaluator.problems.values()), evaluator.problems
     return [*found, *ComparisonEvaluator(play.storage, signals).evaluate([play.contract()], evaluator.read_through)]
