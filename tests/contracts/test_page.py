@@ -14,6 +14,7 @@ from contracts.flag_files.changes import effect_of
 from contracts.flag_files.checklist import RULES
 from contracts.flag_files.fields import FlagFile
 from contracts.flags import load_contract
+from contracts.releases.plan import OfflineTime
 from tests.support.pages import ROOT, blocks, docs
 from tests.support.pipeline.records import EXAMPLE
 
@@ -28,6 +29,7 @@ BLOCKS: Final[dict[str, type[BaseModel]]] = {
     "experiment.offlineGate.NAME": flag_files.GateScore,
     "experiment.states": flag_files.StateEntry,
     "experiment.release": flag_files.ReleasePlan,
+    "experiment.release.offline": OfflineTime,
     "experiment.metrics.NAME": flag_files.MetricDefinition,
     "experiment.metrics.NAME.columns": flag_files.TableColumns,
     "experiment.metrics.NAME: a ratio": flag_files.RatioDefinition,
