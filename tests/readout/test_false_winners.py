@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from readout.observe.lake import observe
 from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row, said
 from tests.support.readout.scenarios import better
 
@@ -128,6 +129,23 @@ def test_failures_that_begin_on_most_days_are_no_outage(tmp_path, peak_days, pro
         play.call(day, unit, variation, 0 if fails else 0.75, ran={"failed": fails})
     result = play.read()
     assert result.proposal == proposal, said(result)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("length", "rate", "is_outage"),
+    [(0.9, 0.4, True), (0.3, 1, True), (0.5, 0.4, False), (0.3, 0.65, False)],
+    ids=["far longer", "far deeper", "longer", "deeper"],
+)
+def test_among_daily_failures_only_one_of_over_twice_the_size_is_an_outage(tmp_path, length, rate, is_outage):
+    play = Play(tmp_path, metrics={"solved": SOLVED}, guardrailMetrics=[])
+    for day, unit, variation in play.units(0, 5, 8_000):
+        today_length, today_rate = (length, rate) if int(day) == 2 else (0.3, 0.4)
+        fails = variation == "control" and day % 1 < today_length and play.rng.random() < today_rate
+        play.call(day, unit, variation, 0 if fails else 0.75, ran={"failed": fails})
+    play.work()
+    stats = observe(tmp_path, "route", at(play.now)).candidates["candidate"]
+    assert len(stats.outages) == is_outage
 
 
 @pytest.mark.nightly(except_for=["minimum-True"])

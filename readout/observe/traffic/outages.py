@@ -2,7 +2,8 @@
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Final
+from statistics import median
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -16,6 +17,18 @@ from unit_metrics.history.traffic import SLOT
 from unit_metrics.kernel.spans import TimeSpan, is_during
 
 _MIN_RECURRING_DAYS: Final = 3
+_MAX_USUAL_FACTOR: Final = 2
+
+
+class _Failure(NamedTuple):
+    """A time in which one variation failed far more calls than the other."""
+
+    span: TimeSpan
+    rate: float
+
+    @property
+    def size(self) -> float:
+        return self.span.length * self.rate
 
 
 def outage_scope(candidate: str) -> str:
@@ -49,8 +62,14 @@ def find_outages(population: ExperimentPopulation, candidate: str) -> list[TimeS
         is_failing = rates[own] > np.maximum(rates[other], usual) + OUTAGE_SHARE
         # Adjoining pieces are one failure, whose rate has changed.
         edges = np.flatnonzero(np.diff(is_failing, prepend=False, append=False)).reshape(-1, 2).tolist()
-        failures = [_span_of(traffic.slot_times[pieces[first].start : pieces[end - 1].stop]) for first, end in edges]
-        outages += _without_daily(failures, days_of_traffic=len(np.unique(traffic.slot_times[slots] // DAY)))
+        failures = [
+            _Failure(
+                _span_of(traffic.slot_times[pieces[first].start : pieces[end - 1].stop]),
+                rate=float(np.average(rates[own, first:end], weights=sizes[own, first:end])),
+            )
+            for first, end in edges
+        ]
+        outages += _find_unusual(failures, days_of_traffic=len(np.unique(traffic.slot_times[slots] // DAY)))
     return [*map(TimeSpan._make, merge_ranges(outages))]
 
 
@@ -58,8 +77,13 @@ def _span_of(slot_times: Integers) -> TimeSpan:
     return TimeSpan(int(slot_times[0]), int(slot_times[-1]) + SLOT)
 
 
-def _without_daily(failures: Sequence[TimeSpan], days_of_traffic: int) -> Sequence[TimeSpan]:
-    """Leave out failures of under a day if they begin on most days, like a rate limit at each peak. They are usual."""
-    days = {span.since // DAY for span in failures if span.length < DAY}
+def _find_unusual(failures: Sequence[_Failure], days_of_traffic: int) -> list[TimeSpan]:
+    """Return the times of the failures that are not usual.
+
+    If short failures begin on most days, like a rate limit at each peak, a failure is usual up to twice the median
+    failure's length times its rate. After daily 8 hours at 15%, that is 2.4 hours in which all calls fail.
+    """
+    days = {failure.span.since // DAY for failure in failures if failure.span.length < DAY}
     is_daily = len(days) >= _MIN_RECURRING_DAYS and len(days) > days_of_traffic / 2
-    return [span for span in failures if span.length >= DAY] if is_daily else failures
+    usual_size = _MAX_USUAL_FACTOR * median(failure.size for failure in failures) if is_daily else 0
+    return [failure.span for failure in failures if failure.size > usual_size]
