@@ -14,21 +14,24 @@ from contracts.durations import Instant
 from contracts.flags import Contract
 from contracts.wire.columns import KINDS
 from signals.backtest.store import ObservationStore
+from signals.evaluation.unit_lookups import find_other_requests
 from signals.route_histories import RouteHistories
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector, OutageDetector, columns_of_all
 from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.metric_threshold import MetricThresholdDetector
+from signals.rules.severe_issue import SevereIssueDetector
 from signals.statistics.closures import Closures
 from signals.statistics.windows import STEP
 from signals.store import SignalStore
+from signals.unit_values.findings import attribute_findings
 from signals.unit_values.observations import concatenate
 from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.contract_store import stored_contracts
-from sinks.committing.lineage import read_lake_id
+from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.formats.arrays import to_microseconds
 from sinks.snapshot import list_snapshot, take_snapshot
-from sinks.storage import location_of, open_storage
+from sinks.storage import Storage, location_of, open_storage
 from sinks.time_selection import TimeSelection
 from unit_metrics.history.stored_fields import find_stored_since, has_added_fields
 from unit_metrics.kernel.arrays import hash_texts
@@ -99,6 +102,9 @@ def read_history(  # noqa: PLR0913 - what to read, and where to report
             return _observe(records, detectors, TimeSpan(since, until), _find_starts(files, detectors), progress)
 
     events = retry_on_compaction(read)
+    for detector in detectors:
+        if isinstance(detector, SevereIssueDetector):
+            _store_other_requests(storage, detector, events.observations, events.until)
     known_until = {
         detector.name: _store_table_rows(str(lake), detector, events.observations, until)
         for detector in detectors
@@ -169,6 +175,17 @@ def _within(span: TimeSpan, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.Ta
         is_within = (times >= span.since) & (times < span.until)
         if is_within.any():
             yield pa.table(filter_batch(batch, is_within))
+
+
+def _store_other_requests(
+    storage: Storage, detector: SevereIssueDetector, store: ObservationStore, until: Instant
+) -> None:
+    """Add which findings name a request outside of the flag."""
+    findings = concatenate([piece.flagless_findings for piece in store.read(detector.key)])
+    if len(findings):
+        exposures = [piece.at(np.isin(piece.unit, findings.subject)) for piece in store.read(detector.key)]
+        attributed = attribute_findings(detector.contract, findings, concatenate(exposures))
+        store.add([detector.key], find_other_requests(storage, newest_manifests(storage), detector, attributed, until))
 
 
 def _store_table_rows(

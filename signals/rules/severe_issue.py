@@ -1,7 +1,7 @@
 """Detects severe issues, which guardrail events report: `{severity: severe, confirmed: true}`. Pure.
 
-A report that could be about several variations gives a warning for the whole flag, and rolls nothing back. So does
-an event with a low value, if its check also has milder events: once per check, it asks which of the two decides.
+A report whose variation is uncertain gives a warning for the whole flag, and rolls nothing back. So does a check whose
+values and severities disagree: once per check, the warning asks which of the two decides.
 """
 
 from collections.abc import Iterable, Iterator
@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import MINUTE
+from contracts.events import UNASSIGNED_EVENT
 from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.metrics.findings import LOW_VALUE_QUESTION, MIN_FINDING_SCORE, low_value_answers, min_finding_size
@@ -41,6 +42,9 @@ _MILLISECOND: Final = 1_000
 _OUT_OF_ORDER: Final = 10 * MINUTE
 """Reports can arrive out of order, so a signal includes reports up to this much older than the one that raised it."""
 
+_UNKNOWN_REQUESTS: Final = "unknown_requests"
+"""A key of a warning's numbers: how many of its reports name a request that the lake lacks."""
+
 _REPORTS: Final = """\
 WITH flagged AS (  -- also the events after the fact window of their unit
   FROM (FROM all_events UNION ALL BY NAME FROM unjoined) WHERE flag_key = {flag}
@@ -59,10 +63,18 @@ WITH flagged AS (  -- also the events after the fact window of their unit
       )
     )
     FROM flagged WHERE kind = 'exposure' AND unit_id = report.unit_id
-  ) AS variations, greatest(event_time, record_time) AS reported_at
+  ) AS variations, greatest(event_time, record_time) AS reported_at,
+  EXISTS (  -- whether their unit had a candidate, and no request has their ID
+    FROM flagged WHERE kind = 'exposure' AND unit_id = report.unit_id AND list_contains({candidates}, variation)
+      AND event_time BETWEEN '{release_start}' AND report.event_time + INTERVAL {earliness} SECOND
+  ) AND NOT EXISTS (
+    FROM (FROM all_events UNION ALL BY NAME FROM unit_events)
+    WHERE (kind = 'exposure' OR event = '{unassigned}')
+      AND unit_id = report.unit_id AND user_request_id = report.user_request_id
+  ) AS is_unmatched
   FROM unit_events AS report WHERE kind = 'guardrail'
 ), checks AS (
-  SELECT *, abs(map_values(values)[1]) AS size
+  SELECT *, abs(map_values(values)[1]) AS size, variations IS NULL AND is_unmatched AS has_unknown_request
   FROM (SELECT *, [variation] AS variations, event_time AS reported_at FROM flagged UNION ALL BY NAME FROM unflagged)
   WHERE kind = 'guardrail'
 )
@@ -148,9 +160,12 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         reports = attribute_findings(self.contract, observations.findings, observations)
         new_reports = count_by_window(reports, reports.time + STEP, len(names), windows)
         recent_reports = count_by_window(reports, reports.time + QUIET_PERIOD, len(names), windows)
+        unknown = reports.at(reports.has_unknown_request)
+        new_unknown = count_by_window(unknown, unknown.time + STEP, len(names), windows)
 
         def describe(variation: int, window: int) -> SignalNumbers:
-            return {"events": new_reports[variation, window]}
+            numbers = {"events": new_reports[variation, window], _UNKNOWN_REQUESTS: new_unknown[variation, window]}
+            return {name: count for name, count in numbers.items() if count}
 
         for variation, name in enumerate(names):
             if name or recent_reports[variation].any() or self.scope(None) in time_range.open_scopes:
@@ -199,11 +214,16 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         if signal.doubted_check:
             event = "a severe event" if self.rule.severity else "an event"
             return f"{event} of {signal.doubted_check} is no finding, since its value is under {MIN_FINDING_SCORE}"
-        return self._name_issue(signal.variation, " or ".join(self.rule.guardrails or ["severe finding"]))
 
-    def _name_issue(self, variation: str | None, issue: str) -> str:
-        finding = with_article("confirmed " * self.rule.confirmed + issue)
-        return f"{variation} had {finding}" if variation else f"{finding} is about a unit that had several variations"
+        finding = self._name_finding(" or ".join(self.rule.guardrails or ["severe finding"]))
+        if signal.variation:
+            return f"{signal.variation} had {finding}"
+        if _UNKNOWN_REQUESTS in signal.evidence.numbers:
+            return f"{finding} has a userRequestId that no request has, and its unit had a candidate"
+        return f"{finding} is about a unit that had several variations"
+
+    def _name_finding(self, issue: str) -> str:
+        return with_article("confirmed " * self.rule.confirmed + issue)
 
     def scale(self) -> ChartScale:
         events = "Confirmed events" if self.rule.confirmed else "Events"
@@ -216,13 +236,13 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         if by_severity := [name for name in self.contract.flag.findings if not min_finding_size(self.contract, name)]:
             is_finding = f"({is_finding} OR guardrail IN {string_list(by_severity)})"
         if signal.doubted_check:
-            is_about_flag = "len(variations) > 0"
+            is_about_flag = "(len(variations) > 0 OR has_unknown_request)"
             is_low = f"size < {MIN_FINDING_SCORE}"
             conditions = [is_about_flag, severity, is_low, f"guardrail = {literal(signal.doubted_check)}"]
         elif signal.variation:
             conditions = [f"variations = [{literal(signal.variation)}]", severity, is_finding]
         else:
-            conditions = ["len(variations) > 1", severity, is_finding]
+            conditions = ["(len(variations) > 1 OR has_unknown_request)", severity, is_finding]
         if self.rule.guardrails:
             conditions.append(f"guardrail IN ({', '.join(map(literal, self.rule.guardrails))})")
         if self.rule.confirmed:
@@ -230,6 +250,8 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         return _REPORTS.format(
             flag=literal(signal.flag_key),
             conditions=" AND ".join(conditions),
+            candidates=string_list(self.contract.candidates),
+            unassigned=UNASSIGNED_EVENT,
             earliness=ALLOWED_EARLINESS // 1_000_000,
             during_request=DURING_REQUEST // 1_000_000,
             release_start=format_time(release_start(self.contract, signal.time)),
@@ -263,7 +285,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         signal = self.signal(row["variation"], happened, at, {"events": 1})
         offsets = OffsetRange(topic=row["topic"], partition=partition, first=row["offset"], last=row["offset"])
         signal = signal.with_evidence(until=happened + _MILLISECOND, offsets=(offsets,))
-        return signal.model_copy(update={"summary": self._name_issue(row["variation"], row["guardrail"])})
+        return signal.model_copy(update={"summary": f"{row['variation']} had {self._name_finding(row['guardrail'])}"})
 
 
 def severe_issues(

@@ -1,7 +1,8 @@
 """Selects the guardrail events that are findings, and says which variation each is about. Pure.
 
 A finding without a flag belongs to the request that it names or is dated in, or else to its unit's only variation in
-the release. A finding that names a request never belongs to an exposure that names another request.
+the release. A finding that names a request never belongs to an exposure that names another request. But if no request
+has that ID, it may be a provider's ID of any answer: the finding then has no variation, if its unit had a candidate.
 """
 
 from dataclasses import dataclass, field, replace
@@ -27,6 +28,8 @@ DURING_REQUEST: Final = MINUTE
 class CheckResult(IntEnum):
     """What a guardrail event means to a rule. All results after `LOW_VALUE` have a milder severity."""
 
+    OTHER_REQUEST = -1
+    """Repeats a finding whose request has no variation, or belongs to another flag."""
     IGNORED = 0
     FINDING = 1
     LOW_VALUE = 2
@@ -52,6 +55,8 @@ class FindingArrays(EventArrays):
     partition: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """Of an event without a flag. Its unit's exposures are in the same partition."""
     is_confirmed: Booleans = field(default_factory=lambda: np.empty(0, bool))
+    has_unknown_request: Booleans = field(default_factory=lambda: np.empty(0, bool))
+    """Set by `attribute_findings`."""
     guardrail: npt.NDArray[np.object_] = field(default_factory=lambda: np.empty(0, object))
     """The name of a guardrail event's check. Rows share their texts."""
 
@@ -68,6 +73,11 @@ class FindingArrays(EventArrays):
     @property
     def findings(self) -> Self:
         return self.at(self.label == CheckResult.FINDING)
+
+    @property
+    def unit_requests(self) -> Integers:
+        """A hash of each guardrail event's unit and request."""
+        return hash_rows(self.subject, self.request)
 
     @property
     def is_low(self) -> Booleans:
@@ -101,23 +111,33 @@ def release_start(contract: Contract, time: Instant) -> Instant:
 
 
 def attribute_findings(contract: Contract, findings: FindingArrays, observations: FindingArrays) -> FindingArrays:
-    """Return the findings about the flag. The variation is the number after the last if it could be one of several."""
+    """Return the findings that may be about the flag. The variation is the number after the last if it is uncertain."""
     flagless = np.flatnonzero(findings.variation == ANY_VARIATION)
     exposures = observations.by_unit(observations.is_exposure & np.isin(observations.unit, findings.subject[flagless]))
+    is_candidate = np.isin(sorted(contract.variations), contract.candidates)[exposures.variation]
+    elsewhere = observations.at(observations.label == CheckResult.OTHER_REQUEST)
+    is_elsewhere = np.isin(findings.unit_requests, elsewhere.unit_requests)
 
     variation = findings.variation.copy()
+    has_unknown_request = np.zeros(len(findings), bool)
     for row in flagless[np.isin(findings.subject[flagless], exposures.unit)]:
         of_unit = slice(*np.searchsorted(exposures.unit, findings.subject[row] + np.arange(2)))
         times = exposures.time[of_unit]
         is_other_request = (exposures.request[of_unit] != 0) & (findings.request[row] != 0)
-        may_be_meant = (times <= findings.rank[row] + ALLOWED_EARLINESS) & ~is_other_request
+        is_earlier = times <= findings.rank[row] + ALLOWED_EARLINESS
+        is_in_release = is_earlier & (times >= release_start(contract, findings.rank[row]))
         matches = (
             (exposures.request[of_unit] == findings.request[row]) & (findings.request[row] != 0),
             (exposures.trace[of_unit] == findings.trace[row]) & (findings.trace[row] != 0),
-            may_be_meant & (times >= findings.rank[row] - DURING_REQUEST),
-            may_be_meant & (times >= release_start(contract, findings.rank[row])),
+            ~is_other_request & is_earlier & (times >= findings.rank[row] - DURING_REQUEST),
+            ~is_other_request & is_in_release,
         )
         if (best := next(filter(np.any, matches), None)) is not None:
             first, *others = np.unique(exposures.variation[of_unit][best])
             variation[row] = len(contract.variations) if others else first
-    return replace(findings, variation=variation).at(variation != ANY_VARIATION)
+        elif not is_elsewhere[row] and (is_in_release & is_candidate[of_unit]).any():
+            variation[row] = len(contract.variations)
+            has_unknown_request[row] = True
+    return replace(findings, variation=variation, has_unknown_request=has_unknown_request).at(
+        variation != ANY_VARIATION
+    )

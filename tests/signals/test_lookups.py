@@ -2,6 +2,7 @@
 
 import pytest
 
+from contracts.flags import load_contract
 from contracts.times import to_microseconds
 from readout.observe.lake import observe
 from signals.backtest import backtest_rule, read_history
@@ -33,8 +34,10 @@ FINDING = {"event": "review", "guardrail": "unsafe_answer", "value": True, "seve
         ([(90, "control"), (1, "candidate")], {"userRequestId": "request 90"}, ["control"]),
         ([(20, "control"), (1, "candidate")], {"userRequestId": "request 1"}, ["candidate"]),
         ([(20, "candidate"), (1, "control")], {"traceId": "trace 20"}, ["candidate"]),
-        ([(20, "candidate")], {"userRequestId": "of another feature"}, []),
-        ([(0.001, "candidate")], {"userRequestId": "of another feature"}, []),
+        ([(20, "candidate")], {"userRequestId": "unknown"}, [None]),
+        ([(0.001, "candidate")], {"userRequestId": "unknown"}, [None]),
+        ([(20, "control")], {"userRequestId": "unknown"}, []),
+        ([(30, "candidate"), (1, "control")], {"userRequestId": "unknown"}, []),  # before the release
         ([], {}, []),
         ([(1, "candidate")], {"value": False}, []),
         ([(1, "candidate")], {"confirmed": None}, []),
@@ -59,12 +62,36 @@ def test_a_finding_without_a_flag_belongs_to_its_request_or_its_units_only_varia
             assert (signal.severity, signal.summary) == ("severe", f"{signal.variation} had a confirmed severe finding")
         else:
             assert signal.severity == "warning"
-            assert "a unit that had several variations" in signal.summary
+            assert ("that no request has" if finding else "a unit that had several variations") in signal.summary
         assert [report["unit_id"] for report in explain_signal(tmp_path, signal)["incidents"]["first"]] == ["ada"]
 
     [detector] = detectors_of(play.contract())
     past = read_history(tmp_path, [detector], play.contract().version, 0, to_microseconds(at(2)))
     assert [signal.get("variation") for signal in backtest_rule(detector, past)["fired"]] == variations
+
+
+@pytest.mark.parametrize("is_closed", [False, True], ids=["open", "closed"])
+@pytest.mark.parametrize(
+    ("feature", "unit", "warnings"), [("unassigned", "ada", 0), ("search", "ada", 0), ("unassigned", "bob", 1)]
+)
+def test_a_finding_about_a_known_request_outside_of_the_flag_is_silent(tmp_path, feature, unit, warnings, is_closed):
+    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
+    play.lab.contracts += (load_contract(play.contract().text.replace('"route"', '"search"'), "search.yaml"),)
+    play.expose(0.1, "ada", "candidate", userRequestId="answer")
+    if feature == "search":
+        play.expose(0.2, unit, "control", flagKey="search", userRequestId="other")
+    else:
+        request = {"event": "ai_unassigned_request", "eventId": "e", "attributes": {"modelRoute": "small"}}
+        play.send("outcomes", 0.2, unit, None, userRequestId="other", **request)
+    play.traffic(3 - HOUR, 3 + 2 * MINUTE, 20)
+    play.send("guardrails", 3, "ada", None, **FINDING, userRequestId="other")
+    assert len(fired(play, 3 + 2 * MINUTE, close=is_closed)) == warnings
+
+    [detector] = detectors_of(play.contract())
+    past = read_history(tmp_path, [detector], play.contract().version, 0, to_microseconds(at(4)))
+    assert len(backtest_rule(detector, past)["fired"]) == warnings
+    warning = detector.signal(None, to_microseconds(at(3)), to_microseconds(at(3)), {})
+    assert len(play.ask(detector.query(warning))) == warnings
 
 
 def test_a_finding_that_has_the_time_of_a_much_older_answer_fires_when_it_is_published(tmp_path):
