@@ -12,6 +12,7 @@ from operations.doctor.clocks import check_clocks
 from operations.doctor.dependence import check_independence
 from operations.doctor.exposures import check_exposures
 from operations.doctor.findings import CheckResult, DoctorFinding, DoctorReport, FindingDetail, PassedCheck
+from operations.doctor.guardrails import check_guardrail_values
 from operations.doctor.ids import check_equal_outcomes, check_event_ids, check_request_ids
 from operations.doctor.metrics import check_metrics
 from operations.doctor.records import (
@@ -69,6 +70,7 @@ _FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[CheckResult]]]] = (
     check_exposures,
     check_metrics,
     check_rules,
+    check_guardrail_values,
 )
 
 

@@ -16,7 +16,13 @@ from contracts.durations import MINUTE
 from contracts.events import UNASSIGNED_EVENT
 from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from contracts.metrics.findings import LOW_VALUE_QUESTION, MIN_FINDING_SCORE, low_value_answers, min_finding_size
+from contracts.metrics.findings import (
+    LOW_VALUE_QUESTION,
+    MIN_FINDING_SCORE,
+    describe_high_passes,
+    low_value_answers,
+    min_finding_size,
+)
 from contracts.text.formatting import with_article
 from contracts.times import format_time
 from signals.failures import Failures
@@ -31,7 +37,7 @@ from signals.unit_values.observing import filter_by_kind
 from signals.unit_values.sliding import LOOKBACK
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, number_lookup, to_microseconds
 from sinks.sql_text import literal, string_list
-from unit_metrics.kernel.arrays import Floats, hash_texts
+from unit_metrics.kernel.arrays import NEVER, Floats, hash_texts
 
 _COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values", "user_request_id", "trace_id"}
 _REPORT_COLUMNS: Final = ["flag_key", "unit_id", "event_time", "variation", "topic", "offset", *_COLUMNS]
@@ -44,6 +50,9 @@ _OUT_OF_ORDER: Final = 10 * MINUTE
 
 _UNKNOWN_REQUESTS: Final = "unknown_requests"
 """A key of a warning's numbers: how many of its reports name a request that the lake lacks."""
+
+_HIGH_PASSES: Final = "high_passes"
+"""A key of a warning's numbers, with the value 1: its check `has_high_passes`, and no low value yet."""
 
 _REPORTS: Final = """\
 WITH flagged AS (  -- also the events after the fact window of their unit
@@ -116,9 +125,8 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         arrive in another batch.
         """
         checks = self._observe_checks(filter_by_kind(events, "guardrail"))
-        is_low = checks.is_low
-        checks = replace(checks, unit=np.where(is_low, checks.unit, ALWAYS_SAMPLED_UNIT))
-        observations = concatenate([checks.findings, checks.at(is_low), checks.sample_milder()])
+        always_sampled = replace(checks, unit=np.full_like(checks.unit, ALWAYS_SAMPLED_UNIT))
+        observations = concatenate([always_sampled.findings, checks.at(checks.is_low), always_sampled.tally()])
         if "variation" not in events.column_names:
             return observations
         observations = concatenate([observations, FindingArrays.of(self.contract, filter_by_kind(events, "exposure"))])
@@ -135,12 +143,14 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         counts = is_watched & (rows.is_confirmed | (not self.rule.confirmed))
         counts &= severities.where(lambda severity: severity != "info" and self.rule.severity in {None, severity})
         is_severe = severities.where(lambda severity: severity == "severe")
+        is_info = severities.where(lambda severity: severity == "info")
         is_undeclared = is_watched & guardrails.where(lambda name: name not in self.contract.flag.findings)
         results = {
             CheckResult.FINDING: counts & (sizes >= min_sizes),
             CheckResult.LOW_VALUE: counts & is_undeclared & is_severe,
             CheckResult.LOW_WARNING: counts & is_undeclared,
-            CheckResult.INFO: is_undeclared & severities.where(lambda severity: severity == "info"),
+            CheckResult.HIGH_INFO: is_undeclared & is_info & (sizes >= min_sizes),
+            CheckResult.INFO: is_undeclared & is_info,
             CheckResult.WARNING: is_undeclared & ~is_severe,
         }
         return replace(
@@ -180,17 +190,26 @@ class SevereIssueDetector(Detector[GuardrailRule]):
                     describe=partial(describe, variation),
                     is_over=partial(_is_over, observations, variation, recent_reports[variation], windows),
                 )
-        yield from self._watch_low_values(observations, time_range)
+        yield from self._watch_checks(observations, time_range)
 
-    def _watch_low_values(self, observations: FindingArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
-        """Yield a series for each check with doubted events. It has a scope of its own, so it hides no finding."""
+    def _watch_checks(self, observations: FindingArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        """Yield a series for each check that raises the question. It has a scope of its own, so it hides no finding.
+
+        It fires by event time, also for events that were published later. So a worker that stops at the end warns too.
+        """
         windows = time_range.window_ends()
-        doubted = attribute_findings(self.contract, observations.at(observations.is_doubted), observations)
-        asked = {scope.segment for scope in time_range.open_scopes if scope.segment}
-        for segment in sorted({CHECK_PREFIX + name for name in doubted.guardrail} | asked):
-            times = doubted.time[doubted.guardrail == segment.removeprefix(CHECK_PREFIX)]
-            has_asked = self.scope(None, segment) in time_range.restarts
-            fires = np.isin(windows, (times // STEP + 1) * STEP) & (not has_asked)
+        doubted = observations.at(observations.is_doubted)
+        checks = {*doubted.guardrail, *observations.guardrail[observations.label == CheckResult.HIGH_INFO]}
+        asking = {scope.segment for scope in time_range.open_scopes if scope.segment}
+        asked = {scope.segment for scope in time_range.restarts if scope.segment} | asking
+        for segment in sorted({CHECK_PREFIX + name for name in checks} - asked | asking):
+            check = segment.removeprefix(CHECK_PREFIX)
+            low_values, high_passes = (
+                attribute_findings(self.contract, events, observations)
+                for events in (doubted.at(doubted.guardrail == check), observations.high_passes(check))
+            )
+            events = low_values if len(low_values) else high_passes
+            fires = np.diff(windows > events.rank.min(initial=NEVER), prepend=False)
             yield RuleSeries(
                 detector=self,
                 variation=None,
@@ -200,7 +219,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
                 fires=fires,
                 units=np.zeros(len(windows)),
                 curve=fires.astype(float),
-                describe=lambda _window: {},
+                describe=partial(_same_numbers, {} if len(low_values) else {_HIGH_PASSES: 1}),
                 is_over=lambda signal: windows > signal.time + QUIET_PERIOD,
             )
 
@@ -211,6 +230,8 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         return Action(immediate=advice) if signal.variation is None else None
 
     def summary(self, signal: Signal) -> str:
+        if signal.doubted_check and _HIGH_PASSES in signal.evidence.numbers:
+            return describe_high_passes(signal.doubted_check)
         if signal.doubted_check:
             event = "a severe event" if self.rule.severity else "an event"
             return f"{event} of {signal.doubted_check} is no finding, since its value is under {MIN_FINDING_SCORE}"
@@ -235,6 +256,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         is_finding = f"size >= {MIN_FINDING_SCORE}"
         if by_severity := [name for name in self.contract.flag.findings if not min_finding_size(self.contract, name)]:
             is_finding = f"({is_finding} OR guardrail IN {string_list(by_severity)})"
+        since = signal.evidence.since - (self.lookback if signal.doubted_check else _OUT_OF_ORDER)
         if signal.doubted_check:
             is_about_flag = "(len(variations) > 0 OR has_unknown_request)"
             is_low = f"size < {MIN_FINDING_SCORE}"
@@ -255,7 +277,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
             earliness=ALLOWED_EARLINESS // 1_000_000,
             during_request=DURING_REQUEST // 1_000_000,
             release_start=format_time(release_start(self.contract, signal.time)),
-            since=format_time(signal.evidence.since - _OUT_OF_ORDER),
+            since=format_time(since),
             until="" if signal.ended is None else f" AND event_time < '{format_time(signal.ended)}'",
         )
 
@@ -308,6 +330,10 @@ def severe_issues(
                 detector = SevereIssueDetector(contract, name, rule)
                 with failures.attempt(f"look for severe issues with {detector.full_name}"):
                     yield from detector.signal_reports(guardrails, flag_keys, partition)
+
+
+def _same_numbers(numbers: SignalNumbers, _window: int) -> SignalNumbers:
+    return numbers
 
 
 def _is_over(

@@ -13,8 +13,9 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.durations import MINUTE, Instant
+from contracts.durations import HOUR, MINUTE, Instant
 from contracts.flags import ALLOWED_EARLINESS, Contract
+from contracts.metrics.findings import MIN_EVENTS_TO_ASK, has_high_passes
 from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
 from sinks.formats.arrays import Booleans, Integers
@@ -39,6 +40,8 @@ class CheckResult(IntEnum):
     WARNING = 4
     INFO = 5
     """The other events of such a check that are not severe."""
+    HIGH_INFO = 6
+    """An `info` event of such a check, whose value would be a finding."""
 
 
 @dataclass
@@ -46,7 +49,7 @@ class FindingArrays(EventArrays):
     """Exposures and guardrail events.
 
     A guardrail event has its `CheckResult` in `label`, its unit in `subject`, its event time in `rank`, and a hash of
-    its guardrail in `key`. Its `time` is when it was published.
+    its guardrail in `key`. Its `time` is when it was published. A row of `tally` has its count in `value`.
     """
 
     request: Integers = field(default_factory=lambda: np.empty(0, np.int64))
@@ -88,7 +91,7 @@ class FindingArrays(EventArrays):
     def is_doubted(self) -> Booleans:
         """Which events have a low value, although other events of their check have a milder severity."""
         has_milder = np.isin(self.key, self.key[self.label > CheckResult.LOW_VALUE])
-        has_info = np.isin(self.key, self.key[self.label == CheckResult.INFO])
+        has_info = np.isin(self.key, self.key[self.label >= CheckResult.INFO])
         return self.is_low & np.where(self.label == CheckResult.LOW_VALUE, has_milder, has_info)
 
     @property
@@ -97,12 +100,24 @@ class FindingArrays(EventArrays):
         is_reported = (self.label == CheckResult.FINDING) | (self.is_doubted & self.is_confirmed)
         return self.at(is_reported & (self.variation == ANY_VARIATION))
 
-    def sample_milder(self) -> Self:
-        """Return one milder event of each guardrail, minute and result."""
-        milder = self.at(self.label >= CheckResult.WARNING)
-        kinds = hash_rows(milder.key, milder.time // MINUTE, milder.label.astype(np.int64))
-        _, rows = np.unique(kinds, return_index=True)
-        return milder.at(rows)
+    def tally(self) -> Self:
+        """Return one event of each guardrail, minute and milder result, with their count. All others are `IGNORED`."""
+        labels = np.where(self.label >= CheckResult.WARNING, self.label, CheckResult.IGNORED).astype(np.int16)
+        kinds = hash_rows(self.key, self.time // MINUTE, self.rank // HOUR, labels.astype(np.int64))
+        _, rows, counts = np.unique(kinds, return_index=True, return_counts=True)
+        return replace(self.at(rows), label=labels[rows], value=counts.astype(float))
+
+    def high_passes(self, guardrail: str) -> Self:
+        """Return a check's tallies of `HIGH_INFO` if it `has_high_passes`, from the event on that shows it."""
+        is_tally = (self.label >= CheckResult.WARNING) | ((self.label == CheckResult.IGNORED) & ~self.is_exposure)
+        tallies = self.at(is_tally)
+        tallies = tallies.at(tallies.guardrail == guardrail)
+        tallies = tallies.at(np.argsort(tallies.rank))
+
+        is_high = tallies.label == CheckResult.HIGH_INFO
+        is_most = has_high_passes(tallies.value[is_high].sum(), tallies.value.sum())
+        has_enough = tallies.value.cumsum() >= MIN_EVENTS_TO_ASK
+        return tallies.at(is_high & has_enough & is_most)
 
 
 def release_start(contract: Contract, time: Instant) -> Instant:

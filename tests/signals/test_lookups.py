@@ -76,14 +76,16 @@ def test_a_finding_without_a_flag_belongs_to_its_request_or_its_units_only_varia
 )
 def test_a_finding_about_a_known_request_outside_of_the_flag_is_silent(tmp_path, feature, unit, warnings, is_closed):
     play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
-    play.lab.contracts += (load_contract(play.contract().text.replace('"route"', '"search"'), "search.yaml"),)
+    play.lab.contracts += (
+        load_contract(play.contract().text.replace('"route"', '"search"').replace("first", "other"), "search.yaml"),
+    )
     play.expose(0.1, "ada", "candidate", userRequestId="answer")
     if feature == "search":
         play.expose(0.2, unit, "control", flagKey="search", userRequestId="other")
     else:
         request = {"event": "ai_unassigned_request", "eventId": "e", "attributes": {"modelRoute": "small"}}
         play.send("outcomes", 0.2, unit, None, userRequestId="other", **request)
-    play.traffic(3 - HOUR, 3 + 2 * MINUTE, 20)
+    play.traffic(3 - MINUTE, 3 + 2 * MINUTE, 20)
     play.send("guardrails", 3, "ada", None, **FINDING, userRequestId="other")
     assert len(fired(play, 3 + 2 * MINUTE, close=is_closed)) == warnings
 
@@ -189,6 +191,41 @@ def test_a_rule_that_counts_warnings_asks_about_their_low_values_too(tmp_path, e
     signals = fired(play, 1 + 2 * MINUTE)
     assert [signal.severity for signal in signals] == severities
     assert all(explain_signal(tmp_path, signal)["incidents"]["reports"] for signal in signals)
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+@pytest.mark.parametrize(
+    ("high_passes", "other", "others", "decides", "is_asked"),
+    [
+        (20, None, 0, None, True),
+        (19, None, 0, None, False),
+        (11, ("info", 0.1), 10, None, True),
+        (10, ("info", 0.1), 10, None, False),
+        (25, ("warning", 0.6), 25, None, False),
+        (0, ("warning", 0.9), 30, None, False),
+        (20, None, 0, "severity", False),
+        (20, None, 0, "value", False),
+    ],
+)
+def test_a_check_whose_events_are_mostly_high_passes_is_asked_about_before_any_harm(
+    tmp_path, *, has_flag, high_passes, other, others, decides, is_asked
+):
+    findings = decides and {"judge": decides}
+    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}}, findings=findings)
+    results = [other] * others + [("info", 0.9)] * high_passes
+    for (day, unit, variation), (severity, value) in zip(play.units(1 - HOUR, 1, len(results)), results, strict=True):
+        play.call(day, unit, variation)
+        check = {"event": "review", "guardrail": "judge", "severity": severity, "value": value}
+        play.send("guardrails", day, unit, has_flag and variation, **check)
+        play.date_last("guardrails", 1 + HOUR)  # as in a backfill, which evaluates no time after its last event
+
+    signals = fired(play, 1 + 2 * MINUTE)
+    assert [(signal.severity, signal.doubted_check) for signal in signals] == [("warning", "judge")] * is_asked
+    for signal in signals:
+        assert signal.summary.startswith("most events of judge are info")
+        assert "findings: {judge: severity}" in signal.action.immediate
+        assert explain_signal(tmp_path, signal)["incidents"] is None
+    assert not [signal for signal in fired(play, 1 + 5 * MINUTE) if not signal.ended]
 
 
 def test_a_low_value_is_asked_about_once_and_hides_no_later_finding(tmp_path):

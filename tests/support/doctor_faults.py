@@ -129,6 +129,17 @@ FAULTS: dict[str, tuple[str, Fault]] = {
         to("exposure", lambda s: s.with_body(attributes={"plan": "enterprise", "Locale": "de-DE"})),
     ),
     "a guardrail has another name": ("unfit_rules", to("guardrail", lambda s: s.with_body(guardrail="unsafeAnswer"))),
+    "a judge passes with high scores": (
+        "high_passes",
+        to("guardrail", lambda s: s.with_body(guardrail="judge", severity="info", value=0.9)),
+    ),
+    "a judge without a flag passes with high scores": (
+        "high_passes",
+        to(
+            "guardrail",
+            lambda s: s.with_body(guardrail="judge", severity="info", value=0.9, flagKey=..., variation=...),
+        ),
+    ),
     "a clock stands still": ("clock_skew", to("exposure", lambda s: s.with_body(timestamp=format_time(BEGIN)))),
     "segments have another name": ("ignored_fields", to("exposure", lambda s: s.with_body(segments=..., segment="a"))),
     "a version is a date": ("ignored_fields", to("outcome", lambda s: s.with_body(**{VERSION_MARKER: "2026-06-07"}))),

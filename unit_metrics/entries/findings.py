@@ -43,7 +43,8 @@ class FindingBits:
             if all(condition.matches("severe") for condition in part.where if condition.field == "severity")
         }
         guardrails = sorted(name for kind, name in history.survey.events.keys() - judged if kind == "guardrail")
-        doubted = [name for name in guardrails if name in history.survey.milder_checks - contract.flag.findings.keys()]
+        milder = {name for name, counts in history.survey.checks.items() if counts.milder}
+        doubted = [name for name in guardrails if name in milder - contract.flag.findings.keys()]
         return cls(guardrails, {name: min_finding_size(contract, name) for name in guardrails}, doubted)
 
     @property

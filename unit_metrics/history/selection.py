@@ -81,9 +81,7 @@ def open_present(
     with SnapshotReader.open(flag, LocalEngine, selection=TimeSelection([(since, ALL_TIME.until)])) as reader:
         query = TrafficQuery.of(reader.metadata, contract.flag_key, calendar.route_settings)
         counts = query.update(traffic, reader, since)
-        survey = FlagSurvey(
-            counts, events={}, closed=(), attributes={}, part_calls=(), joins_by_trace=False, milder_checks=frozenset()
-        )
+        survey = FlagSurvey(counts, events={}, closed=(), attributes={}, part_calls=(), joins_by_trace=False, checks={})
         yield reader, ExperimentHistory.of(survey, flag.snapshot, calendar, contract, covered)
 
 

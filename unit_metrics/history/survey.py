@@ -15,6 +15,7 @@ from contracts.flags import Contract
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.history.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
+from unit_metrics.history.checks import CHECK_COLUMNS, CheckCounts, count_checks, count_flagless_checks
 from unit_metrics.history.time_steps import StepCounts
 from unit_metrics.history.traffic import TrafficCounts, TrafficQuery
 from unit_metrics.kernel.event_readings import NAME_COLUMNS
@@ -33,10 +34,6 @@ _FLAGLESS_EVENTS: Final = f"""
     WHERE NOT starts_with(unit_id, '{ANONYMOUS_UNIT_PREFIX}')  -- a request without a user is in no test
     GROUP BY ALL
 """  # noqa: S608 - our own constants
-
-_MILDER_FLAGLESS_CHECKS: Final = (
-    "SELECT DISTINCT guardrail FROM unit_events WHERE kind = 'guardrail' AND severity <> 'severe'"
-)
 
 
 class EventCounts(NamedTuple):
@@ -63,7 +60,7 @@ class _RecordCounts(NamedTuple):
 
     calls: list[pa.RecordBatch]
     events: dict[EventName, EventCounts]
-    milder_checks: set[str]
+    checks: dict[str, CheckCounts]
 
 
 class _PartSurvey(NamedTuple):
@@ -71,7 +68,7 @@ class _PartSurvey(NamedTuple):
     events: dict[EventName, EventCounts]
     closed: list[ClosedWindows]
     attributes: AttributeSketches
-    milder_checks: list[str]
+    checks: dict[str, CheckCounts]
 
 
 @dataclass(frozen=True)
@@ -87,8 +84,7 @@ class FlagSurvey:
     """The number of calls in each part of the snapshot."""
     joins_by_trace: bool
     """Whether a metric reads a warehouse table of traces."""
-    milder_checks: frozenset[str]
-    """The guardrails with events that are not severe."""
+    checks: Mapping[str, CheckCounts]
 
     @classmethod
     def read(cls, reader: SnapshotReader, contract: Contract, named_settings: Iterable[str]) -> Self:
@@ -106,7 +102,7 @@ class FlagSurvey:
             attributes=classify_attributes(part.attributes for part in parts),
             part_calls=[int(part.traffic["calls"].to_numpy().sum()) for part in parts],
             joins_by_trace=any(table.traces_of for table in tables),
-            milder_checks=frozenset(name for part in parts for name in part.milder_checks),
+            checks=merge_all([{}, *(part.checks for part in parts)]),
         )
 
     @property
@@ -144,14 +140,14 @@ def _survey_part(
         counts = [_count(traffic_query, records.read)]
 
     events = [each.events for each in counts]
-    milder_checks = [name for each in counts for name in each.milder_checks]
+    checks = [each.checks for each in counts]
     if records.has_files("unit_events"):
         events += _count_flagless_events(records.tables)
-        milder_checks += [name for (name,) in records.tables.sql(_MILDER_FLAGLESS_CHECKS).fetchall()]
+        checks += count_flagless_checks(flag_key, records)
     return _PartSurvey(
         traffic=traffic_query.finish_part([batch for each in counts for batch in each.calls], records),
         events=merge_all([{}, *events]),
-        milder_checks=milder_checks,
+        checks=merge_all([{}, *checks]),
         closed=[*_describe_closed_windows(flag_key, records)],
         attributes=sketch_attributes(flag_key, records) if with_attributes else {},
     )
@@ -160,26 +156,21 @@ def _survey_part(
 def _count(
     traffic_query: TrafficQuery, read: Callable[..., Iterable[tuple[RecordSelection, pa.RecordBatch]]]
 ) -> _RecordCounts:
-    event_selection = RecordSelection(traffic_query.flag_key, OUTCOME_KINDS, ["event_time", "severity", *NAME_COLUMNS])
+    event_selection = RecordSelection(traffic_query.flag_key, OUTCOME_KINDS, ["event_time", *NAME_COLUMNS])
     call_counts = []
     event_counts: list[dict[EventName, EventCounts]] = [{}]
-    milder_checks = set[str]()
     for selection, rows in read(traffic_query.selection, event_selection):
         if selection is event_selection:
             event_counts += _count_events(rows)
-            milder_checks.update(_find_milder_checks(rows))
         else:
             call_counts.append(traffic_query.count(rows))
-    return _RecordCounts(call_counts, merge_all(event_counts), milder_checks)
 
-
-def _find_milder_checks(events: pa.RecordBatch) -> list[str]:
-    if events["severity"].null_count == len(events):
-        return []
-    is_milder = DictionaryColumn.encode(events["severity"]).where(lambda severity: severity not in {None, "severe"})
-    is_milder &= DictionaryColumn.encode(events["kind"]).where(lambda kind: kind == "guardrail")
-    names: list[str] = events["guardrail"].filter(is_milder).unique().to_pylist()
-    return names
+    events = merge_all(event_counts)
+    check_counts: list[dict[str, CheckCounts]] = [{}]
+    if any(kind == "guardrail" for kind, _ in events):  # a second pass spares other flags from reading all values
+        check_selection = RecordSelection(traffic_query.flag_key, ["guardrail"], CHECK_COLUMNS)
+        check_counts += [count_checks(rows) for _, rows in read(check_selection)]
+    return _RecordCounts(call_counts, events, merge_all(check_counts))
 
 
 def _describe_closed_windows(flag_key: str, records: LakeRecords) -> Iterator[ClosedWindows]:

@@ -6,12 +6,14 @@ from operator import or_
 
 import numpy as np
 
+from contracts.metrics.findings import has_high_passes
 from readout.observe.metrics.samples import MetricSampler
 from readout.observed import SamplePair, SevereFindings
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.findings import FindingBits
+from unit_metrics.history.history import ExperimentHistory
 
 
 def sample_findings(cohort: Cohort) -> Iterator[SevereFindings]:
@@ -34,6 +36,15 @@ def sample_low_values(cohort: Cohort) -> Iterator[SevereFindings]:
     for is_confirmed, masks in _find_masks(cohort, bits, "low_values"):
         for name, mask in masks.items():
             yield SevereFindings([name], is_confirmed, *_sample_marks(cohort, "low_values", mask))
+
+
+def find_high_passes(history: ExperimentHistory) -> list[str]:
+    """Return the checks that have high passes, if the flag file does not say what makes their findings."""
+    declared = history.contract.flag.findings
+    checks = sorted(history.survey.checks.items())
+    return [
+        name for name, counts in checks if name not in declared and has_high_passes(counts.high_passes, counts.events)
+    ]
 
 
 def _find_masks(cohort: Cohort, bits: FindingBits, column: str) -> Iterator[tuple[bool, dict[str, int]]]:

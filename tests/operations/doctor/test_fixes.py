@@ -538,6 +538,15 @@ FIXES = {
         r"no guardrail event is named (\w+), but \d+ are named (\w+)",
         Site.edited,
     ),
+    **{
+        f"high passes, and the {answer} decides": Fix(
+            "high_passes",
+            planted("a judge passes with high scores"),
+            rf"add (findings: {{\w+: {answer}}})",
+            lambda site, line: site.edited("flag:\n", f"flag:\n  {line}\n"),
+        )
+        for answer in ("severity", "value")
+    },
     "too few units": Fix(
         "unfit_rules",
         HEALTHY.edited("{above: 0.05, window: 15m", "{above: 0.05, minimumUnits: 100, window: 15m"),
