@@ -147,11 +147,11 @@ class EventFactory:
         return {"event": _REOPENED, "eventId": event_id, "unitId": unit, "timestamp": format_time(at_us)}
 
     def guardrail(self, unit: str, variation: str, at_us: Instant) -> dict[str, Any]:
-        """Return a guardrail event that is not severe."""
+        """Return a warning, or a check that has passed."""
         name, severity = self._rng.choice(
             (("slow_answer", "warning"), ("off_topic", "info"), ("unsafe_answer", "info"))
         )
-        issue = {"guardrail": name, "value": True, "severity": severity, "confirmed": False}
+        issue = {"guardrail": name, "value": severity != "info", "severity": severity, "confirmed": False}
         return self._event("ai_guardrail", unit, variation, at_us) | issue
 
     def _event(self, event: str, unit: str, variation: str, at_us: Instant) -> dict[str, Any]:
