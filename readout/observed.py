@@ -609,6 +609,8 @@ class ObservedRelease:
     signals: Sequence[ObservedSignal] = ()
     """The newest first."""
     acknowledged: Sequence[AcknowledgedQuestion] = ()
+    high_passes: Sequence[str] = ()
+    """The checks that seem to pass with high values, if the flag file does not say what makes their findings."""
     chosen_later: Sequence[str] = ()
     """Metrics that were added or redefined after the first unit entered."""
     planned_end: datetime | None = None

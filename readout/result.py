@@ -82,6 +82,7 @@ ReasonCode = Literal[
     "segment",
     "recent",
     "later_visits",
+    "faded",
     "returns",
     # Other reasons for a step, or for waiting
     "no_primary_metric",
@@ -470,6 +471,10 @@ class EffectOverTime(Struct, frozen=True, kw_only=True):
     """Whether units without events count as 0. Only relative effects can then be compared between spans."""
     points: Sequence[TimePoint]
     change: EffectChange | None
+    is_checked: bool = False
+    """Whether two spans had enough values to show a change."""
+    text: str = ""
+    """Says that the effect has changed, is steady, or was not checked."""
 
 
 class CheckRow(Struct, frozen=True):

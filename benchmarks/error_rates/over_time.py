@@ -15,7 +15,7 @@ import numpy as np
 from contracts.flags import Metric
 from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from readout.decide.comparison import ComparisonCriteria
-from readout.decide.over_time import find_change, later_visits, loss_in_best_case
+from readout.decide.effect_change import find_change, later_visits, loss_in_best_case
 from readout.decide.proofs.hidden_harm import find_harmed_span
 from readout.observed import MetricSample, SpanSamples
 from readout.result import SpanKind, TimeBasis

@@ -10,7 +10,8 @@ from contracts.flags import Contract, Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate, tuned_to
 from contracts.times import to_microseconds
 from readout.decide.checks import exposed_unequally, refused_unequally, strays_differ
-from readout.decide.comparison import ComparisonCriteria, compare, has_enough_values
+from readout.decide.comparison import ComparisonCriteria, IntervalFinding, compare, has_enough_values
+from readout.decide.effect_change import SpanPair, find_change, limit_by_latest
 from readout.decide.forecast import SampleSizeForecast
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.omissions import find_metrics_sent_for_no
@@ -21,7 +22,15 @@ from readout.decide.second_readings.comparison_context import ComparisonContext
 from readout.decide.second_readings.reading import SecondReading
 from readout.decide.verdicts import MetricVerdict, VerdictContext, judge
 from readout.format import round_significant, to_second
-from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, StrayRecords, metrics_by_role
+from readout.observed import (
+    CandidateStats,
+    MetricStats,
+    ObservedRelease,
+    SamplePair,
+    SpanSamples,
+    StrayRecords,
+    metrics_by_role,
+)
 from readout.result import EffectTrend, MetricRow, SegmentRow, TrendPoint, UnitDeficit, Verdict
 from readout.statistics import ConfidenceLevel, ErrorBudget
 from readout.thresholds import DAY_TOLERANCE, MAX_MISSING_SHARE, MAX_SOURCE_DELAY
@@ -212,6 +221,27 @@ class CandidateAssessment:
         """
         return ReleaseObjection(cause, self.names._asdict() | figures, metrics, stops_rollout)
 
+    def usable_spans(self, metric: Metric | RatioMetric) -> Sequence[SpanSamples]:
+        """Return a metric's samples over time; none if its values cannot be trusted."""
+        stats = self.stats.metrics[metric.name]
+        is_doubted = self.verdict(metric) == "unfit" or self.subgroup_context.is_guessed
+        return () if is_doubted or stats.coverage.problem else stats.over_time
+
+    def effect_change(self, metric: Metric | RatioMetric) -> SpanPair | None:
+        """Return the two spans that show a clear change of a metric's effect, if any do."""
+        return self._find_change(metric, self.usable_spans(metric))
+
+    def best_lasting_finding(self, metric: Metric | RatioMetric) -> IntervalFinding:
+        """Return `better`, unless a metric's gain has faded."""
+        spans = self.stats.metrics[metric.name].over_time
+        experiment = self.contract.experiment
+        if experiment and experiment.fewer_visits == "intended":  # only the hard cases return
+            spans = [span for span in spans if span.basis == "calendar"]
+        return limit_by_latest(self._find_change(metric, spans), metric)
+
+    def _find_change(self, metric: Metric | RatioMetric, spans: Sequence[SpanSamples]) -> SpanPair | None:
+        return find_change(spans, metric, self.budget.change(len(self.deciding_metrics)))
+
     def judge_subgroup(self, metric: Metric | RatioMetric, pair: SamplePair, level: ConfidenceLevel) -> MetricVerdict:
         """Judge a metric for a subgroup of the units, such as a segment, with the metric's usual margin."""
         criteria = ComparisonCriteria(level, contrast=self.stats.metrics[metric.name].contrast)
@@ -297,6 +327,7 @@ class CandidateAssessment:
         context = replace(
             self.subgroup_context,
             has_unequal_refusals=self.has_unequal_refusals or self.count_relay_losses(metric) > 0,
+            best_lasting_finding=self.best_lasting_finding(metric),
             has_waited=entry_span > MAX_SOURCE_DELAY,
             readings=self.second_readings(metric, stats),
         )

@@ -18,6 +18,7 @@ from readout.decide.missing_data import MissingData, find_missing_data, with_equ
 from readout.decide.optional_values import among_respondents
 from readout.observed import MetricSample, SamplePair
 from readout.statistics import (
+    SPAN_LEVEL,
     CandidateEffect,
     ConfidenceInterval,
     ConfidenceLevel,
@@ -144,7 +145,8 @@ def falls_behind(subgroup: MetricComparison, metric: Metric | RatioMetric, overa
     """Return whether a subgroup's whole interval is worse than the overall effect, or than 0 if that is unknown.
 
     Effects are compared in the unit of the margin. If all units cost 20% more, a segment with +26% (+15% to +38%) does
-    not fall behind, however expensive its requests are.
+    not fall behind, however expensive its requests are. An overall gain that is not significant counts as 0, since one
+    large order outside of the subgroup can cause it.
     """
     if subgroup.effect is None:
         return False
@@ -156,7 +158,13 @@ def falls_behind(subgroup: MetricComparison, metric: Metric | RatioMetric, overa
     margin = overall.margin
     scale = control_value if margin.is_relative else 1
     best_case = _improvement(subgroup.effect, metric, margin, scale).high
-    return best_case < _improvement(overall.effect, metric, margin).estimate
+    benchmark = _improvement(overall.effect, metric, margin)
+    return best_case < (benchmark.estimate if benchmark.low > 0 else min(benchmark.estimate, 0))
+
+
+def shows_loss(pair: SamplePair, metric: Metric | RatioMetric) -> bool:
+    """Return whether a subgroup's own data shows a loss: its plain 95% interval is worse than 0."""
+    return falls_behind(compare(pair, metric, ComparisonCriteria(SPAN_LEVEL)), metric, overall=None)
 
 
 def declared_margin(metric: Metric | RatioMetric) -> Margin | None:

@@ -338,11 +338,11 @@ class _Adviser:
 
     @property
     def _better_metrics(self) -> list[Metric | RatioMetric]:
-        return [
-            metric
-            for metric in metrics_by_role(self.assessment.contract)
-            if self.assessment.verdict(metric) == "better"
-        ]
+        """The metrics that are better. After the primary metric's gain has faded, only those with a check for that."""
+        assessment = self.assessment
+        has_faded = assessment.primary is not None and assessment.verdicts[assessment.primary.name].cause == "faded"
+        metrics = assessment.deciding_metrics if has_faded else metrics_by_role(assessment.contract)
+        return [metric for metric in metrics if assessment.verdict(metric) == "better"]
 
     @property
     def _withheld_gains(self) -> list[Metric | RatioMetric]:
@@ -382,9 +382,22 @@ class _Adviser:
         if not self._has_gain:
             undecided.insert(0, primary)
             lost_gains = [metric for metric in self._withheld_gains if metric not in undecided]
+            blockers += self._explain_faded_gains(primary)
         blockers += self._verdict_reasons(undecided)
         blockers += reasons_of(assessment, questions_beside(assessment, [*undecided, *lost_gains]))
         return [*blockers, *self._unmet_minimums(primary)]
+
+    def _explain_faded_gains(self, primary: Metric | RatioMetric) -> list[ReasonRow]:
+        """Return a reason if the candidate would have had a gain, with the edit that accepts it without one."""
+        assessment = self.assessment
+        faded = [
+            metric.name for metric in assessment.deciding_metrics if assessment.verdicts[metric.name].cause == "faded"
+        ]
+        is_as_good = assessment.verdict(primary) == "as_good"
+        if not faded or not (is_as_good or primary.name in faded):
+            return []
+        margin = "" if is_as_good else f"give {primary.name} a margin that covers its latest figure, and "
+        return reasons_of(assessment, [assessment.objection(Cause.FADED, faded, margin=margin)])
 
     def _unmet_minimums(self, primary: Metric | RatioMetric) -> Iterator[ReasonRow]:
         """Yield a reason if the test has not reached `minimumUnits`, and another for `minimumDays`."""

@@ -267,6 +267,10 @@ class Cause(Enum):
         "rollback_rule",
         "{issues} {candidate} until its route changes, or until you run: evidence signals ack {id} --why TEXT.",
     )
+    UNCERTAIN_ISSUE = CauseWording(
+        "rollback_rule",
+        "{summary}. It may be about {candidate}, which waits until you run: evidence signals ack {id} --why TEXT.",
+    )
     ACKNOWLEDGED_ISSUE = CauseWording(
         "rollback_rule",
         "An acknowledged severe issue blocks {candidate} until its signal ends, 30 minutes after the last report.",
@@ -291,6 +295,11 @@ class Cause(Enum):
         "Worse on {metrics} for {attribute} {value}{when} ({row:change}), probably by more than the margin.",
         "If you exclude this segment, the result for the other segments is kept.",
     )
+    LAGGING_SEGMENT = CauseWording(
+        "segment",
+        "The gain on {metrics} does not reach {attribute} {value} ({row:change}), where a loss is not ruled out yet.",
+        "If you exclude this segment, the result for the other segments is kept.",
+    )
     RECENT = CauseWording("recent", "Worse on {metrics} in the traffic of the {value} ({row:change}).")
     DOUBTFUL_RECENT = CauseWording(
         "recent", "Worse on {metrics} in the traffic of the {value} ({row:change}), probably by more than the margin."
@@ -300,6 +309,11 @@ class Cause(Enum):
         "later_visits",
         "Worse on {metrics} {value} ({row:change}), probably by more than the margin.",
         _LATER_VISITS_FIX,
+    )
+    FADED = CauseWording(
+        "faded",
+        "The gain on {metrics} has not lasted.",
+        "If {candidate} only has to be as good, {margin}set experiment.goal: as_good.",
     )
     LOST_RETURNS = CauseWording(
         "returns",

@@ -10,6 +10,7 @@ import msgspec
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.decision import CandidateAdvice, advise, prove
 from readout.decide.objections import ReleaseObjection
+from readout.decide.proofs.findings import ask_about_high_passes
 from readout.decide.proofs.proof import Proof
 from readout.decide.question import Question
 from readout.decide.questions import questions_beside
@@ -24,6 +25,7 @@ def find_decisive_doubts(
     """Return a candidate's doubts that may be harm, or are among the only reasons against a better step."""
     doubts = [objection for proof in proofs for objection in proof.objections if objection.question]
     doubts += questions_beside(assessment, metrics_by_role(assessment.contract))
+    doubts += ask_about_high_passes(assessment)
     if not doubts or advice.step is None or assessment.observed.is_superseded:
         return []
 

@@ -43,6 +43,7 @@ VerdictCause = Literal[
     "diluted",
     "refusals",
     "uncapped",
+    "faded",
     "second_reading",
     "interval",
 ]
@@ -66,6 +67,8 @@ class VerdictContext:
     """Whether the test is analysed only once, so that its final analysis has all units."""
     sent_for_no: frozenset[str] = frozenset()
     """The names of the metrics whose event is sent for both answers."""
+    best_lasting_finding: IntervalFinding = "better"
+    """What is left of a gain that has faded."""
     readings: Sequence[SecondReading] = ()
     """The second readings of the metric that is judged."""
 
@@ -180,6 +183,7 @@ class _Analysis:
             self._check_sample_size,
             self._check_inconclusive,
             self._check_refusals,
+            self._check_faded_gain,
             self._check_second_readings,
         )
         for check in checks:
@@ -318,6 +322,14 @@ class _Analysis:
     def _check_refusals(self) -> MetricVerdict | None:
         """Leave the metric open if one variation had more records refused, which may favour the candidate."""
         return self._verdict("open", "refusals") if self.context.has_unequal_refusals else None
+
+    def _check_faded_gain(self) -> MetricVerdict | None:
+        """Withhold `better` if the gain has not lasted. A second reading may explain that, such as an early outage."""
+        lasting = self.context.best_lasting_finding
+        if self._comparison.finding != "better" or lasting == "better":
+            return None
+        doubted = self._check_second_readings()
+        return doubted if doubted and doubted.name == "open" else self._verdict(lasting, "faded")
 
     def _check_second_readings(self) -> MetricVerdict | None:
         """Withhold a good finding that a second reading does not confirm.

@@ -9,6 +9,7 @@ from contracts.flags import Contract
 from contracts.times import to_microseconds
 from readout.observe.comparison import add_comparison, add_unit_counts, select_population
 from readout.observe.metadata import FlagMetadata
+from readout.observe.metrics.findings import find_high_passes
 from readout.observe.present import add_present
 from readout.observe.refresh import ObservedComparison
 from readout.observe.release import timeline
@@ -120,6 +121,7 @@ def _observe_experiment(
         phase=history.phase_at(now_us),
         signals=[*observe_signals(reader, history, metadata, now_us)],
         acknowledged=observe_answers(history, metadata),
+        high_passes=find_high_passes(history),
         is_superseded=history.span.until != ALL_TIME.until,
         experiments=[*timeline.list_experiments(history, reader.flag.snapshot.time_limits[1])],
         imported=metadata.imported,

@@ -254,7 +254,8 @@ def notes(readout: FullReadout, row: MetricRow) -> str:
     if basis := readout.values_per.get(row.name):
         parts.append(basis)
     if row.window > _DAY_S and not row.is_provisional:
-        parts.append(f"after {duration(row.window * 1_000_000)}")
+        extent = "up to" if readout.imported else "after"  # the end of an import cuts its windows short
+        parts.append(f"{extent} {duration(row.window * 1_000_000)}")
     if row.elapsed and row.max_window:
         parts.append(f"so far, {share(row.elapsed)} of {duration(row.max_window * 1_000_000)}")
     elif row.counts_later_visits:

@@ -9,7 +9,7 @@ from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.observed import MetricSample, SegmentSamples
 from readout.show import words
-from tests.support.readout.observations import observation
+from tests.support.readout.observations import observation, with_metric
 from tests.support.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 
 pytestmark = pytest.mark.nightly
@@ -120,7 +120,24 @@ def test_likely_harm_to_a_segment_delays_the_release_and_significant_harm_stops_
     )
     seen = replace(candidate_stats.metrics["solved"], segments=[SegmentSamples("plan", "enterprise", pair)])
     candidate_stats = replace(candidate_stats, metrics={**candidate_stats.metrics, "solved": seen})
-    assert readout(replace(observed, candidates={"candidate": candidate_stats})).next_step == step
+    result = readout(replace(observed, candidates={"candidate": candidate_stats}))
+    assert result.next_step == step
+    assert ("Worse on solved" in said(result)) == (solved < 0.5)
+
+
+@pytest.mark.parametrize("place", ["recent", "recent_segments", "segments"])
+@pytest.mark.parametrize(("overall", "units"), [(0.6, 100_000), (0.8, 100_000), (0.8, 30)], ids=["tie", "gain", "luck"])
+def test_other_units_never_make_a_subgroup_worse(place, overall, units):
+    def samples(rate, count):
+        summaries = (SummaryStats(count, yes, yes * (1 - yes)) for yes in (0.6, rate))
+        return ControlAndCandidate(*(MetricSample(summary, count, count, 1.0) for summary in summaries))
+
+    pair = samples(0.5, 150)  # its plain interval includes 0
+    subgroups = {"last day": pair} if place == "recent" else [SegmentSamples("plan", "enterprise", pair)]
+    observed = observation({"candidate": {}}, units=100_000)
+    result = readout(with_metric(observed, "solved", overall=samples(overall, units), **{place: subgroups}))
+    assert "Worse on solved" not in said(result)
+    assert ("does not reach plan enterprise" in said(result)) == ((place, overall, units) == ("segments", 0.8, 100_000))
 
 
 @pytest.mark.slow

@@ -1,6 +1,5 @@
 """The effect by calendar time and by time since entry: its figures, its sentence, and harm in later visits."""
 
-import re
 from dataclasses import replace
 from datetime import timedelta
 
@@ -11,10 +10,11 @@ import pytest
 from benchmarks.error_rates.over_time import SERVICES
 from contracts.flags import load_contract
 from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
-from readout.decide.over_time import survivor_bias
+from readout.decide.effect_change import survivor_bias
 from readout.decide.readout import readout
 from readout.observed import MetricSample, SpanSamples
 from readout.show.web.over_time import effect_charts
+from readout.show.web.overview import summarize
 from readout.show.web.page import page
 from tests.support.importing_user import User, tickets
 from tests.support.readout.observations import observation, with_metric
@@ -71,7 +71,7 @@ def weeks(*values, **more):
         (0.48, {"units": 300}, "continue"),
         (0.48, {"units": 30}, "expand"),
         (0.63, {}, "expand"),
-        (0.6, {}, "expand"),
+        (0.6, {}, "continue"),
         (0.48, {"presence": (0.4, 0.5)}, "expand"),
         (0.48, {"presence": (0.5, 0.4)}, "expand"),
         (0.2, {"presence": (0.4, 0.5)}, "pause"),
@@ -84,12 +84,12 @@ def test_harm_in_later_visits_blocks_a_win_unless_survivors_explain_it(later, mo
     assert [harm.kind for harm in result.harms] == ["later_visits"] * (step == "pause")
 
 
-@pytest.mark.parametrize(("later", "step"), [(0.53, "expand"), (0.45, "continue")])
-def test_later_visits_hold_a_large_gain_only_if_their_interval_is_below_zero(later, step):
+@pytest.mark.parametrize(("later", "is_worse"), [(0.53, False), (0.45, True)])
+def test_later_visits_are_called_worse_only_if_their_interval_is_below_zero(later, is_worse):
     observed = observation({"candidate": {"solved": 0.82}}, units=100_000)
     result = readout(with_metric(observed, "solved", over_time=visits(later, units=150)))
-    assert (points(result, "since_entry", "latest")[0].high < 0) == (step == "continue")
-    assert result.next_step == step
+    assert (points(result, "since_entry", "latest")[0].high < 0) == is_worse
+    assert ("Worse on solved" in said(result)) == is_worse
 
 
 @pytest.mark.parametrize("answer", [{"margins": {"solved": "30%"}}, {"more": "  fewerVisits: intended\n"}])
@@ -110,11 +110,42 @@ def test_the_bias_of_survivors_is_the_example_of_the_manual():
     assert 0.6 + survivor_bias(later, solved.all_metrics[0]) == pytest.approx(0.75)
 
 
-def test_a_faded_effect_is_named_with_its_latest_figure_and_still_wins():
-    result = winner_with(*weeks(0.82, 0.65, 0.56))
-    assert result.next_step == "expand"
-    assert re.search(r"from \+22.0 points in the first 7 days to −4.0 points \(−7.1 to −0.9\)", said(result))
-    assert "has changed" not in said(winner_with(*weeks(0.69, 0.65, 0.67)))
+@pytest.mark.parametrize(
+    ("latest", "step", "figure"),
+    [(0.61, "expand", "+1.0 points (−2.0 to +4.0)"), (0.56, "continue", "−4.0 points (−7.1 to −0.9)")],
+)
+def test_a_faded_effect_is_named_with_its_latest_figure_and_wins_only_if_that_is_a_gain(latest, step, figure):
+    result = winner_with(*weeks(0.82, 0.65, latest))
+    assert (result.next_step, row(result).verdict) == (step, "better" if step == "expand" else "open")
+    assert ("The gain on solved has not lasted" in said(result)) == (step == "continue")
+    for text in said(result), summarize(result).reason:
+        assert text.count(f"from +22.0 points in the first 7 days to {figure}") == 1
+
+
+@pytest.mark.parametrize(
+    ("margin", "goal", "verdict", "step"),
+    [("10%", True, "as_good", "expand"), ("10%", False, "as_good", "continue"), ("5%", True, "open", "continue")],
+)
+def test_a_faded_gain_is_as_good_within_a_margin_that_covers_its_latest_figure(margin, goal, verdict, step):
+    result = winner_with(*weeks(0.82, 0.65, 0.56), margins={"solved": margin}, more="  goal: as_good\n" * goal)
+    assert (row(result).verdict, result.next_step) == (verdict, step)
+    assert ("set experiment.goal: as_good" in said(result)) == (step == "continue")
+    assert ("give solved a margin" in said(result)) == (verdict == "open")
+
+
+@pytest.mark.parametrize(
+    ("spans", "text"),
+    [
+        (weeks(0.69, 0.65, 0.67), "is steady"),
+        (weeks(0.69, 0.65, 0.67, units=10), "was not checked"),
+        ((), "was not checked"),
+    ],
+    ids=["steady", "few units", "no days"],
+)
+def test_a_winner_says_that_its_effect_is_steady_or_was_not_checked(spans, text):
+    result = winner_with(*spans)
+    assert f"The effect on solved {text}" in said(result)
+    assert effect(result).is_checked == (text == "is steady")
 
 
 @pytest.mark.parametrize("latest", [0.65, 0.82], ids=["faded", "steady"])
@@ -439,5 +470,6 @@ def test_an_imported_test_has_its_last_day(tmp_path):
     days = points(result, "calendar")
     assert [point.control_units + point.units for point in days] == [288, 288, 224]
     assert days[0].value == 1
+    assert "the last day of an import may be incomplete" in page(result)
     assert days[-1].until_time - days[0].from_time == timedelta(days=3)
     assert effect(result).change.latest.effect == days[-1].effect

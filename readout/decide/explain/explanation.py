@@ -154,19 +154,28 @@ def brief(readout: BaseReadout) -> str:
 
 
 def closing_remarks(readout: FullReadout) -> list[str]:
-    """Return the sentences that follow the reasons: a changed effect, a winner's price, the date, a single look."""
-    changes = _describe_changed_effects(readout)
+    """Return the sentences that follow the reasons: the effect over time, a winner's price, the date, a single look."""
+    changes = [*describe_changed_effects(readout), *_describe_unchanged_gains(readout)]
     prices = describe_accepted_prices(readout)
     return [*changes, *prices, *_warn_of_decision_date(readout), *_offer_single_look(readout)]
 
 
-def _describe_changed_effects(readout: FullReadout) -> list[str]:
+def describe_changed_effects(readout: FullReadout) -> list[str]:
     """Return one sentence for each candidate whose effect has changed, about the first metric that shows it."""
     sentences: dict[str, str] = {}
     for effect in readout.over_time:
         if effect.change:
             sentences.setdefault(effect.variation, effect.change.text)
     return [*sentences.values()]
+
+
+def _describe_unchanged_gains(readout: FullReadout) -> list[str]:
+    """Say of each winner's gain on the primary metric that it is steady, or that it was not checked."""
+    rows = (row for row in readout.metrics if readout.proposals[row.variation] == "expand")
+    gains = {(row.name, row.variation) for row in rows if row.role == "primary" and row.verdict == "better"}
+    return [
+        effect.text for effect in readout.over_time if (effect.name, effect.variation) in gains and not effect.change
+    ]
 
 
 def unapproved_traffic(readout: BaseReadout) -> ReleaseProblem | None:

@@ -142,7 +142,9 @@ def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], step: Nex
     has_ended = is_enough or step in {"keep_control", "remove_route"}
     difference = shown_difference(primary)
     # For these verdicts, another sentence gives the cause, and "no difference is shown" would mislead.
-    has_own_explanation = primary.verdict == "unfit" or primary.second_reading or primary.cause == "early_events"
+    has_own_explanation = (
+        primary.verdict == "unfit" or primary.second_reading or primary.cause in {"early_events", "faded"}
+    )
     if primary.verdict == "better":
         yield f"Better on {_names_with_changes(better)}."
     elif primary.verdict == "as_good" and difference == "worse":

@@ -4,12 +4,12 @@ from collections.abc import Iterator
 
 from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import Contract
-from contracts.metrics.findings import LOW_VALUE_QUESTION, declare_findings
+from contracts.metrics.findings import LOW_VALUE_QUESTION, declare_findings, describe_high_passes
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.question import Question
 from readout.decide.questions import objection_of
-from readout.format import plain, shortlist, unit_name
+from readout.format import capitalize_first, plain, shortlist, unit_name
 from readout.observed import SevereFindings
 from readout.statistics import ANY_RATES, ConfidenceLevel, effect_of, mean_bounds, proportions_differ
 
@@ -36,21 +36,34 @@ def ask_about_low_values(assessment: CandidateAssessment) -> Iterator[ReleaseObj
     level = assessment.budget.calls(max(len(all_values), 1))
     holding = (values for values in all_values if _is_excess(values, level) or _would_fire(assessment.contract, values))
     for guardrail, values in {values.guardrails[0]: values for values in holding}.items():
-        question = Question(
-            LOW_VALUE_QUESTION,
-            yes=declare_findings(guardrail, "severity"),
-            no=declare_findings(guardrail, "value"),
-            condition="with its low values as findings",
-            rule="findings",
-            seen=f"The check {guardrail} has events of several severities.",
-        )
+        question = _question(guardrail, seen=f"The check {guardrail} has events of several severities.")
         yield objection_of(question, f"there are more: {_count_units(assessment, values)}")
+
+
+def ask_about_high_passes(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Ask about each check that seems to pass with high values. That holds nothing, since no harm is needed for it."""
+    asked = {objection.question.id for objection in ask_about_low_values(assessment) if objection.question}
+    for guardrail in assessment.observed.high_passes:
+        question = _question(guardrail, seen=f"{capitalize_first(describe_high_passes(guardrail))}.")
+        if question.id not in asked:
+            yield objection_of(question, "a severe event can stop a candidate")
 
 
 def summarise_findings(assessment: CandidateAssessment) -> str:
     """State each variation's units with severe findings; the text is empty if neither has any."""
     all_findings = assessment.stats.findings
     return f" {_describe(assessment, all_findings[0])}." if all_findings else ""
+
+
+def _question(guardrail: str, seen: str) -> Question:
+    return Question(
+        LOW_VALUE_QUESTION,
+        yes=declare_findings(guardrail, "severity"),
+        no=declare_findings(guardrail, "value"),
+        condition="with its low values as findings",
+        rule="findings",
+        seen=seen,
+    )
 
 
 def _is_excess(findings: SevereFindings, level: ConfidenceLevel) -> bool:

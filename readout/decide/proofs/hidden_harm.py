@@ -7,9 +7,17 @@ from typing import Final, NamedTuple
 
 from contracts.flags import Metric, RatioMetric
 from readout.decide.assessment import CandidateAssessment
-from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare, falls_behind, looks_worse
+from readout.decide.comparison import (
+    ComparisonCriteria,
+    MetricComparison,
+    compare,
+    falls_behind,
+    looks_worse,
+    shows_loss,
+)
+from readout.decide.effect_change import later_visits, loss_in_best_case
 from readout.decide.objections import Cause, ReleaseObjection
-from readout.decide.over_time import later_visits, loss_in_best_case, name_later_visits, usable_spans
+from readout.decide.over_time import name_later_visits
 from readout.decide.proofs.answers import unusable_metric
 from readout.decide.proofs.model_calls import UNANSWERED
 from readout.decide.rows import effect_row
@@ -79,11 +87,12 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
 def find_harmed_span(
     metric: Metric | RatioMetric, overall: SamplePair, spans: Mapping[str, SamplePair], criteria: ComparisonCriteria
 ) -> HarmedSpan | None:
-    """Return the first span that shows harm, or else the first that shows likely harm."""
+    """Return the first span that shows harm, or else the first that shows likely harm by its own data."""
     verdicts = {name: judge(metric, MetricStats(pair), criteria) for name, pair in spans.items()}
     comparison = compare(overall, metric, criteria)
     worse = [name for name, verdict in verdicts.items() if verdict.name == "worse"]
-    doubtful = [name for name, verdict in verdicts.items() if _is_doubtful(verdict, metric, comparison)]
+    behind = (name for name, verdict in verdicts.items() if _is_doubtful(verdict, metric, comparison))
+    doubtful = [name for name in behind if shows_loss(spans[name], metric)]
     return next((HarmedSpan(name, verdicts[name], is_certain=bool(worse)) for name in worse or doubtful), None)
 
 
@@ -117,12 +126,15 @@ class _SegmentCheck:
     def objections(self) -> Iterator[ReleaseObjection]:
         """Yield at most one objection per segment.
 
-        Significant harm takes priority over likely harm, and harm in the whole test over harm in its last days.
+        Significant harm takes priority over likely harm, and harm in the whole test over harm in its last days. A
+        segment whose own data shows no loss is not called worse, but the test waits if it lacks the others' gain.
         """
         reported = set()
+        doubtful = self._doubtful_segments()
         for cause, judged_segments in (
             (Cause.SEGMENT, self._harmed_segments()),
-            (Cause.DOUBTFUL_SEGMENT, self._doubtful_segments()),
+            (Cause.DOUBTFUL_SEGMENT, [judged for judged in doubtful if shows_loss(judged.segment.pair, self.metric)]),
+            (Cause.LAGGING_SEGMENT, [judged for judged in doubtful if judged.span is None]),
         ):
             for segment, verdict, span in judged_segments:
                 if (segment.attribute, segment.value) in reported:
@@ -154,7 +166,7 @@ class _SegmentCheck:
         return [judged for judged in harmed if judged.segment in behind_overall]
 
     def _doubtful_segments(self) -> list[_JudgedSegment]:
-        """Return the segments that are probably harmed, except in a time in which all units are worse anyway."""
+        """Return the segments that may be harmed, except in a time in which all units are worse anyway."""
         suspects = []
         if not self.is_worse_overall:
             suspects += self._leniently_judged
@@ -232,7 +244,7 @@ def _later_visits_objection(assessment: CandidateAssessment, metric: Metric | Ra
         return None
 
     unit = metric.unit or assessment.contract.assignment_unit
-    spans = {name_later_visits(span, unit): span for span in later_visits(usable_spans(assessment, metric))}
+    spans = {name_later_visits(span, unit): span for span in later_visits(assessment.usable_spans(metric))}
     best_cases = {name: pair for name, span in spans.items() if (pair := loss_in_best_case(span, metric))}
     criteria = _recent_criteria(assessment)
     harmed = find_harmed_span(metric, assessment.stats.metrics[metric.name].overall, best_cases, criteria)

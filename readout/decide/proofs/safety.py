@@ -29,6 +29,7 @@ from readout.decide.proofs.findings import ask_about_low_values, find_excess_fin
 from readout.decide.proofs.hidden_harm import find_hidden_harm
 from readout.decide.proofs.proof import Proof, against_control, share_metric
 from readout.decide.proofs.returns import find_lost_returns
+from readout.format import capitalize_first
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample, MetricStats, ObservedSignal, SamplePair
 from readout.statistics import ConfidenceLevel, ErrorBounds, quantile_bounds, single_mean_bounds
 from signals.lost_values import RULE_PREFIX
@@ -120,10 +121,14 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
     signals = [signal for signal in assessment.observed.signals if _blocks(signal, name)]
 
     issues = [signal for signal in signals if signal.is_severe_issue]
-    if unacknowledged := [issue for issue in issues if not issue.is_acknowledged]:
-        count = len(unacknowledged)
-        subject = "A severe issue blocks" if count == 1 else f"{count} severe issues block"
-        yield assessment.objection(Cause.SEVERE_ISSUES, issues=subject, id=unacknowledged[0].id[:8], stops_rollout=True)
+    unacknowledged = [issue for issue in issues if not issue.is_acknowledged]
+    if own := [issue for issue in unacknowledged if issue.variation]:
+        subject = "A severe issue blocks" if len(own) == 1 else f"{len(own)} severe issues block"
+        yield assessment.objection(Cause.SEVERE_ISSUES, issues=subject, id=own[0].id[:8], stops_rollout=True)
+    elif unacknowledged:
+        newest = unacknowledged[0]
+        summary = capitalize_first(newest.summary)
+        yield assessment.objection(Cause.UNCERTAIN_ISSUE, summary=summary, id=newest.id[:8], stops_rollout=True)
     elif issues:
         yield assessment.objection(Cause.ACKNOWLEDGED_ISSUE, stops_rollout=True)
 

@@ -62,7 +62,9 @@ class EffectCharts(NamedTuple):
     zero: float
     overall: float | None
     """The position of the effect in the whole test."""
-    change: str
+    text: str
+    """Says that the effect has changed, is steady, or was not checked."""
+    has_changed: bool
     is_notable: bool
 
 
@@ -116,7 +118,8 @@ def effect_charts(readout: FullReadout) -> Iterator[EffectCharts]:
             ticks=axis.ticks(scale.format_tick),
             zero=axis.place(0),
             overall=axis.place(*overall) if overall else None,
-            change=effect.change.text if effect.change else "",
+            text=effect.text,
+            has_changed=effect.change is not None,
             is_notable=row.role == "primary" or is_harmed or effect.change is not None,
         )
 

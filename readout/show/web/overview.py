@@ -13,7 +13,7 @@ from readout.decide.explain.pauses import PauseKind, pause_kind, stops_harm
 from readout.decide.explain.questions import count_open_questions
 from readout.decide.explain.rollbacks import leading_rollback
 from readout.decide.explain.undecided import far_worse
-from readout.result import BaseReadout
+from readout.result import BaseReadout, FullReadout
 from readout.show.headline import OngoingHarm, ongoing_harm
 from readout.show.health_words import health_verdict
 from readout.show.incident_words import describe_rules
@@ -113,7 +113,7 @@ def summarize(readout: BaseReadout) -> FlagRow:
         flag_key=readout.flag_key,
         status="ready",
         headline=harm.title if harm else explanation.headline(readout),
-        reason=(harm and harm.text) or explanation.brief(readout),
+        reason=(harm and harm.text) or _reason(readout),
         as_of=readout.as_of,
         proposal="pause" if explanation.unapproved_traffic(readout) else readout.proposal,
         next_step=readout.next_step,
@@ -132,6 +132,15 @@ def summarize(readout: BaseReadout) -> FlagRow:
         pause_kind=None if explanation.unapproved_traffic(readout) else pause_kind(readout),
         open_questions=count_open_questions(readout),
     )
+
+
+def _reason(readout: BaseReadout) -> str:
+    """Return the first reason for the next step, and how the effect has changed."""
+    brief = explanation.brief(readout)
+    if not isinstance(readout, FullReadout) or readout.is_outdated or explanation.decided_release(readout):
+        return brief
+    changes = explanation.describe_changed_effects(readout)
+    return " ".join([brief, *(text for text in changes if text not in brief)])
 
 
 def _step_against(harm: OngoingHarm, readout: BaseReadout) -> str | None:
