@@ -132,3 +132,51 @@ def test_findings_count_for_the_variation_of_the_request_that_they_name(tmp_path
             named = has_flag and ("control" if request_id == "before the test" else "candidate")
             play.send("guardrails", day + 0.3, unit, named, userRequestId=f"{request_id} {unit}", **SEVERE)
     assert play.read().proposal == proposal
+
+
+def judged(root, failures, **fields):
+    """Play a better candidate whose judge passes with 0.9, and fails this many of the candidate's answers with 0.1."""
+    play = Play(root, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
+    for day, unit, variation, rate in better(play, count=1_200):
+        play.call(day, unit, variation, rate)
+        fails = variation == "candidate" and failures > 0
+        failures -= fails
+        score = {"value": 0.1, "confirmed": True} if fails else {"value": 0.9, "severity": "info"}
+        play.send("guardrails", day, unit, variation, **SEVERE | score | fields)
+    return play
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_asked"),
+    [
+        ({}, True),
+        ({"flagKey": None, "variation": None}, True),
+        ({"flagKey": None, "variation": None, "unitId": "of another product"}, False),
+        ({"value": 0.1}, False),
+    ],
+    ids=["judge", "no flag", "other units", "low passes"],
+)
+def test_high_passes_are_asked_about_before_any_harm_and_hold_nothing(tmp_path, fields, is_asked):
+    result = judged(tmp_path, 0, **fields).read()
+    assert result.proposal == "expand"
+    assert [question.text for question in result.questions] == ["Are values under 0.5 findings?"] * is_asked
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("failures", "answer", "proposal", "questions"),
+    [
+        (0, "severity", "expand", []),
+        (1, "value", "expand", []),
+        (1, "severity", "continue", ["Do you accept these findings?"]),
+        (40, "severity", "pause", []),
+    ],
+)
+def test_an_answer_about_a_judge_also_applies_to_its_earlier_events(tmp_path, failures, answer, proposal, questions):
+    play = judged(tmp_path, failures)
+    assert len(play.read().questions) == 1
+
+    play.edit(findings={"unsafe_answer": answer})
+    play.traffic(play.now, play.now + 0.01, 4)
+    result = play.read()
+    assert (result.proposal, [question.text for question in result.questions]) == (proposal, questions)

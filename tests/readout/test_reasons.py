@@ -30,7 +30,10 @@ BETTER = {"solved": 0.7}
             BETTER,
             {"units": 100_000},
             "Expand candidate",
-            "Better on solved (+10.0 points). Every guardrail metric is within its margin.",
+            (
+                "Better on solved (+10.0 points). Every guardrail metric is within its margin. "
+                "The effect on solved was not checked for a change over time."
+            ),
             id="a winner",
         ),
         pytest.param(

@@ -221,9 +221,10 @@ def _warn_of_decision_date(readout: FullReadout) -> list[str]:
     return []
 
 
-def _offer_single_look(readout: BaseReadout) -> list[str]:
+def _offer_single_look(readout: FullReadout) -> list[str]:
     """Suggest `--single-look`, whose intervals are narrower, for an imported test that shows no winner."""
-    if readout.imported and not readout.imported.single_look and readout.next_step == "keep_control":
+    lacks_power = readout.next_step == "keep_control" and all(reason.rule != "faded" for reason in readout.reasons)
+    if readout.imported and not readout.imported.single_look and lacks_power:
         return [
             "If the test is over, and was not stopped because of its results, import all its files with --single-look."
         ]

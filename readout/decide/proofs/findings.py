@@ -49,6 +49,29 @@ def ask_about_high_passes(assessment: CandidateAssessment) -> Iterator[ReleaseOb
             yield objection_of(question, "a severe event can stop a candidate")
 
 
+def ask_about_earlier_findings(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Ask about findings that no rule has seen, because `findings: {CHECK: severity}` was declared after them."""
+    contract, name = assessment.contract, assessment.names.candidate
+    if any(signal.is_severe_issue and signal.variation == name for signal in assessment.observed.signals):
+        return
+
+    of_one_check = (findings for findings in assessment.stats.findings if len(findings.guardrails) == 1)
+    missed = {findings.guardrails[0]: findings for findings in of_one_check if _would_fire(contract, findings)}
+    for guardrail, findings in missed.items():
+        question = Question(
+            "Do you accept these findings?",
+            yes="",
+            no=f"stop {name}, and change its route",
+            condition="by their severity",
+            rule="findings",
+            seen=f"No rollback rule has fired for earlier events of {guardrail}.",
+            subjects=(f"{name} has findings of {guardrail}",),
+        )
+        is_declared = contract.flag.findings.get(guardrail) == "severity"
+        if is_declared and not assessment.comparison_context.is_acknowledged(question):
+            yield objection_of(question, f"they are findings: {_count_units(assessment, findings)}")
+
+
 def summarise_findings(assessment: CandidateAssessment) -> str:
     """State each variation's units with severe findings; the text is empty if neither has any."""
     all_findings = assessment.stats.findings

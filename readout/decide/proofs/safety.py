@@ -25,7 +25,12 @@ from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import has_enough_values
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.early_harm import find_early_harm
-from readout.decide.proofs.findings import ask_about_low_values, find_excess_findings, summarise_findings
+from readout.decide.proofs.findings import (
+    ask_about_earlier_findings,
+    ask_about_low_values,
+    find_excess_findings,
+    summarise_findings,
+)
 from readout.decide.proofs.hidden_harm import find_hidden_harm
 from readout.decide.proofs.proof import Proof, against_control, share_metric
 from readout.decide.proofs.returns import find_lost_returns
@@ -49,7 +54,7 @@ def prove_safety(assessment: CandidateAssessment) -> Proof:
     """Check for signals, findings, exceeded thresholds, early harm, harm in segments or lately, and lost visits."""
     objections = [
         *_signal_objections(assessment),
-        *find_excess_findings(assessment),
+        *([*find_excess_findings(assessment)] or ask_about_earlier_findings(assessment)),
         *ask_about_low_values(assessment),
         *_threshold_objections(assessment),
         *find_early_harm(assessment),
