@@ -66,7 +66,7 @@ def test_a_metric_with_only_marked_events_says_how_to_count_them(tmp_path):
 
 def test_events_about_the_flags_own_requests_are_counted_once(tmp_path, monkeypatch):
     counts = []
-    count = EntryComputer._count
+    count = EntryComputer._count  # noqa: SLF001 - each recount calls it
     monkeypatch.setattr(EntryComputer, "_count", lambda *args: counts.append(args) or count(*args))
     assert play_survey(tmp_path, loss=0, requests=["own"]).read().proposal == "expand"
     assert len(counts) == 1
