@@ -55,6 +55,16 @@ def _more_waits(request: Request, variation: str, luck: Random) -> None:
         request.follow_ups.append(FollowUp("outcome", 9, {"event": "waited", "minutes": luck.uniform(3, 15)}))
 
 
+def _survey_of_all_features(request: Request, variation: str, luck: Random) -> None:
+    """Let the candidate help less, and a survey also ask about nine requests of features without a flag."""
+    answer = {"event": "surveyed", **dict.fromkeys(["flagKey", "variation"])}
+    helped = luck.random() < (0.5 if variation == "candidate" else 0.8)
+    request.follow_ups.append(FollowUp("outcome", 9, answer | {"helped": helped}))
+    for feature in range(9):
+        other = {"helped": luck.random() < 0.8, "userRequestId": f"feature {feature} at {request.began}"}
+        request.follow_ups.append(FollowUp("outcome", 9, answer | other))
+
+
 def _tickets_without_a_unit(request: Request, variation: str, _: Random) -> None:
     ticket = {"event": "escalated", **dict.fromkeys(["flagKey", "variation"])}
     if request.user_number % 10 == 0:
@@ -109,6 +119,7 @@ def _unequal_history(request: Request, variation: str, luck: Random) -> None:
 
 _SCORE: Final = {"event": "scored", "field": "score", "kind": "mean", "aggregate": "each", "goal": "increase"}
 _SUM: Final = {"field": "amount", "kind": "mean", "aggregate": "sum", "margin": "8%"}
+_HELPED: Final = {"event": "surveyed", "field": "helped", "kind": "mean", "aggregate": "mean", "goal": "increase"}
 _LIKED: Final = {"event": "rated", "field": "liked", "kind": "proportion", "aggregate": "last", "goal": "increase"}
 _WAIT: Final = {"event": "waited", "field": "minutes", "kind": "quantile", "quantile": 0.9, "aggregate": "sum"}
 _ESCALATED: Final = {"event": "escalated", "kind": "proportion", "aggregate": "happened", "goal": "decrease"}
@@ -140,5 +151,11 @@ AMBIGUITIES: Final = {
         _unequal_history,
         ("expand", None),
         _SUM | {"event": "paid", "goal": "increase"},
+    ),
+    "survey": Ambiguity(
+        "Is each event only about its own request?",
+        _survey_of_all_features,
+        ("pause", "expand"),
+        _HELPED | {"margin": "12%"},
     ),
 }

@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
-from tests.support.readout.releases import MINUTE, metric, row, said
+from tests.support.readout.releases import MINUTE, Play, metric, row, said
 from tests.support.readout.scenarios import better, guarded
 from unit_metrics.entries.computing import EntryComputer
 
@@ -70,3 +70,28 @@ def test_events_about_the_flags_own_requests_are_counted_once(tmp_path, monkeypa
     monkeypatch.setattr(EntryComputer, "_count", lambda *args: counts.append(args) or count(*args))
     assert play_survey(tmp_path, loss=0, requests=["own"]).read().proposal == "expand"
     assert len(counts) == 1
+
+
+def test_marked_events_stay_history(tmp_path):
+    play = guarded(tmp_path, extra=metric("amount", "mean", "sum", "increase", event="paid", margin="10%"))
+    for day, unit, variation, rate in better(play, count=600):
+        habit = play.rng.uniform(1, 50)
+        play.send("outcomes", -3, unit, None, event="paid", amount=habit, **MARK)
+        play.call(day, unit, variation, rate)
+        play.send("outcomes", day + MINUTE, unit, variation, event="paid", amount=habit + play.rng.random())
+    assert row(play.read(), "extra").cuped_width < 0.2
+
+
+@pytest.mark.parametrize(
+    ("about", "trace"), [({}, "second"), ({"about": "request"}, "first"), ({"about": "unit"}, "third")]
+)
+def test_the_worst_trace_is_that_of_an_event_which_counts(tmp_path, about, trace):
+    waited = metric("minutes", "mean", "max", "decrease", event="waited") | about
+    play = Play(tmp_path, metrics={"waited": waited}, primaryMetric="waited", guardrailMetrics=[])
+    feedback = {"first": {"userRequestId": "first"}, "second": {"userRequestId": "other"}, "third": MARK}
+    for day, unit, variation in play.units(0, 1, 100):
+        for turn, (name, fields) in enumerate(feedback.items()):
+            play.expose(day + 10 * turn * MINUTE, unit, variation, traceId=name, userRequestId=name)
+            minutes = turn + play.rng.random() + 9 * (variation == "candidate")
+            play.send("outcomes", day + (10 * turn + 1) * MINUTE, unit, None, event="waited", minutes=minutes, **fields)
+    assert {each.trace_id for each in play.read().traces} == {trace}

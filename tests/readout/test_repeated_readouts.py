@@ -15,6 +15,7 @@ from msgspec import to_builtins
 from contracts.durations import DAY
 from contracts.errors import DamagedFile
 from contracts.times import to_microseconds
+from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
 from readout.observe.lake import observe, observe_snapshot
 from sinks.committing.lineage import manifest_name, newest_manifests
 from sinks.folders import Folder
@@ -181,8 +182,10 @@ class Rounds:
             )
 
     def flagless_events(self):
-        for day, unit, _, _ in self.chance.sample(self.sent, 8):
-            self.play.send("outcomes", day + MINUTE, unit, None, event="rated", stars=self.chance.randrange(5))
+        requests = [{}, {}, {"userRequestId": "outside"}, {"attributes": {UNASSIGNED_ATTRIBUTE: "true"}}] * 2
+        for (day, unit, _, _), request in zip(self.chance.sample(self.sent, 8), requests, strict=True):
+            fields = {"event": "rated", "stars": self.chance.randrange(5), **request}
+            self.play.send("outcomes", day + MINUTE, unit, None, **fields)
 
     def findings(self):
         for severity in ("severe", "warning"):
