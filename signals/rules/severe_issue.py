@@ -72,6 +72,7 @@ WITH flagged AS (  -- also the events after the fact window of their unit
       )
     )
     FROM flagged WHERE kind = 'exposure' AND unit_id = report.unit_id
+      AND (NOT source.is_unassigned(report.attributes) OR user_request_id = report.user_request_id)
   ) AS variations, greatest(event_time, record_time) AS reported_at,
   EXISTS (  -- whether their unit had a candidate, and no request has their ID
     FROM flagged WHERE kind = 'exposure' AND unit_id = report.unit_id AND list_contains({candidates}, variation)
@@ -80,7 +81,7 @@ WITH flagged AS (  -- also the events after the fact window of their unit
     FROM (FROM all_events UNION ALL BY NAME FROM unit_events)
     WHERE (kind = 'exposure' OR event = '{unassigned}')
       AND unit_id = report.unit_id AND user_request_id = report.user_request_id
-  ) AS is_unmatched
+  ) AND NOT source.is_unassigned(report.attributes) AS is_unmatched
   FROM unit_events AS report WHERE kind = 'guardrail'
 ), checks AS (
   SELECT *, abs(map_values(values)[1]) AS size, variations IS NULL AND is_unmatched AS has_unknown_request

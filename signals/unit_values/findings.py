@@ -3,6 +3,7 @@
 A finding without a flag belongs to the request that it names or is dated in, or else to its unit's only variation in
 the release. A finding that names a request never belongs to an exposure that names another request. But if no request
 has that ID, it may be a provider's ID of any answer: the finding then has no variation, if its unit had a candidate.
+The finding of a run without an assignment belongs only to an exposure with its request's ID, as when a judge has a run.
 """
 
 from dataclasses import dataclass, field, replace
@@ -18,9 +19,10 @@ from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.metrics.findings import MIN_EVENTS_TO_ASK, has_high_passes
 from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
-from sinks.formats.arrays import Booleans, Integers
+from sinks.formats.arrays import Booleans, Integers, has_unassigned_mark
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.event_rows import ANY_VARIATION
+from unit_metrics.kernel.outside_events import UNASSIGNED
 
 DURING_REQUEST: Final = MINUTE
 """A finding that is dated so soon after an exposure is about that request: a live check, or a review with its time."""
@@ -69,6 +71,8 @@ class FindingArrays(EventArrays):
         request, trace = (hash_texts(events[name]) for name in ("user_request_id", "trace_id"))
         rows = cls(**vars(observe_rows(contract, events)), request=request, trace=trace)
         rows.is_confirmed = is_set(events["confirmed"])
+        if "variation" not in events.column_names:
+            rows.request_code[has_unassigned_mark(events)] = UNASSIGNED
         if "partition" in events.column_names:
             rows.partition = events["partition"].to_numpy().astype(np.int64)
         return rows
@@ -147,10 +151,11 @@ def attribute_findings(contract: Contract, findings: FindingArrays, observations
             ~is_other_request & is_earlier & (times >= findings.rank[row] - DURING_REQUEST),
             ~is_other_request & is_in_release,
         )
-        if (best := next(filter(np.any, matches), None)) is not None:
+        is_marked = findings.request_code[row] == UNASSIGNED
+        if (best := next(filter(np.any, matches[:1] if is_marked else matches), None)) is not None:
             first, *others = np.unique(exposures.variation[of_unit][best])
             variation[row] = len(contract.variations) if others else first
-        elif not is_elsewhere[row] and (is_in_release & is_candidate[of_unit]).any():
+        elif not (is_marked or is_elsewhere[row]) and (is_in_release & is_candidate[of_unit]).any():
             variation[row] = len(contract.variations)
             has_unknown_request[row] = True
     return replace(findings, variation=variation, has_unknown_request=has_unknown_request).at(

@@ -95,3 +95,14 @@ def test_the_worst_trace_is_that_of_an_event_which_counts(tmp_path, about, trace
             minutes = turn + play.rng.random() + 9 * (variation == "candidate")
             play.send("outcomes", day + (10 * turn + 1) * MINUTE, unit, None, event="waited", minutes=minutes, **fields)
     assert {each.trace_id for each in play.read().traces} == {trace}
+
+
+@pytest.mark.parametrize(("request_id", "proposal"), [("summary", "expand"), ("answer", "pause")])
+def test_a_marked_finding_counts_only_if_it_names_a_request_of_the_flag(tmp_path, request_id, proposal):
+    play = Play(tmp_path)
+    finding = {"event": "review", "guardrail": "unsafe", "value": True, "severity": "severe", **MARK}
+    for day, unit, variation, rate in better(play, count=1_200):
+        play.call(day, unit, variation, rate, ran={"userRequestId": f"{unit} answer"})
+        if variation == "candidate" and play.rng.random() < 0.1:
+            play.send("guardrails", day + MINUTE, unit, None, userRequestId=f"{unit} {request_id}", **finding)
+    assert play.read().proposal == proposal

@@ -4,6 +4,7 @@ import pytest
 
 from contracts.flags import load_contract
 from contracts.times import to_microseconds
+from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
 from readout.observe.lake import observe
 from signals.backtest import backtest_rule, read_history
 from signals.evaluation import unit_lookups, windows
@@ -17,6 +18,7 @@ pytestmark = pytest.mark.slow
 
 HOUR = 60 * MINUTE
 FINDING = {"event": "review", "guardrail": "unsafe_answer", "value": True, "severity": "severe", "confirmed": True}
+MARK = {"attributes": {UNASSIGNED_ATTRIBUTE: "true"}}
 
 
 @pytest.mark.parametrize("max_events", [250_000, 20], ids=["all units in memory", "a sample"])
@@ -38,6 +40,9 @@ FINDING = {"event": "review", "guardrail": "unsafe_answer", "value": True, "seve
         ([(0.001, "candidate")], {"userRequestId": "unknown"}, [None]),
         ([(20, "control")], {"userRequestId": "unknown"}, []),
         ([(30, "candidate"), (1, "control")], {"userRequestId": "unknown"}, []),  # before the release
+        ([(1, "candidate")], MARK, []),
+        ([(1, "candidate")], MARK | {"userRequestId": "unknown", "traceId": "trace 1"}, []),
+        ([(1, "candidate")], MARK | {"userRequestId": "request 1"}, ["candidate"]),  # a judge with a run of its own
         ([], {}, []),
         ([(1, "candidate")], {"value": False}, []),
         ([(1, "candidate")], {"confirmed": None}, []),
@@ -68,6 +73,9 @@ def test_a_finding_without_a_flag_belongs_to_its_request_or_its_units_only_varia
     [detector] = detectors_of(play.contract())
     past = read_history(tmp_path, [detector], play.contract().version, 0, to_microseconds(at(2)))
     assert [signal.get("variation") for signal in backtest_rule(detector, past)["fired"]] == variations
+    if "attributes" in finding:
+        signals = (detector.signal(name, *[to_microseconds(at(1))] * 2, {}) for name in ("candidate", None))
+        assert [len(play.ask(detector.query(signal))) for signal in signals] == [len(variations), 0]
 
 
 @pytest.mark.parametrize("is_closed", [False, True], ids=["open", "closed"])
