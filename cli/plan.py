@@ -170,6 +170,7 @@ def _render(result: SampleSizePlan, contract: Contract, figures: PlanningInputs)
     from rich.console import Group  # noqa: PLC0415 - takes 40 ms
     from rich.text import Text  # noqa: PLC0415
 
+    from readout.decide.history_words import suggest_history  # noqa: PLC0415
     from readout.format import count_units, join_names, label, metric_label, unit_name  # noqa: PLC0415
     from readout.show.terminal_tables import make_table  # noqa: PLC0415
 
@@ -192,6 +193,7 @@ def _render(result: SampleSizePlan, contract: Contract, figures: PlanningInputs)
     lines += _describe_duration(result, contract)
     lines += _describe_hopeless(result, contract)
     lines += _describe_inputs(result, figures)
+    lines += filter(None, [suggest_history(metric for metric in contract.all_metrics if metric.role != "other")])
     if growing := [label(metric.name).lower() for metric in contract.all_metrics if metric.window.counts_later_visits]:
         lines.append(f"Later visits will lower the figures for {join_names(growing)}.")
     if unknown := [label(metric.name).lower() for metric in result.metrics if metric.control is None]:

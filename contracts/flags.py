@@ -240,6 +240,8 @@ class Metric:
     """The flag's `bills`, if the metric reads the call outcome."""
     history_us: Duration = dataclasses.field(default=0, repr=False, compare=False)
     """How long before a release a unit's events count as its history, for CUPED; 0 for no history."""
+    stated_history_us: Duration | None = dataclasses.field(default=None, repr=False, compare=False)
+    """The flag file's `cuped`: 0 for false, and None without that field."""
     cap: Cap | None = dataclasses.field(default=None, repr=False, compare=False)
     """The highest value of a unit in readouts. Facts and rollback rules ignore it."""
 
@@ -252,6 +254,12 @@ class Metric:
             return self.default
         is_negative_cost = self.reads_cost and number is not None and number < 0
         return None if is_negative_cost else number
+
+    @property
+    def compared_history_us(self) -> Duration:
+        """How much history readouts read. With `cuped: false` it only shows how the variations differed before."""
+        is_declined = self.stated_history_us == 0 and self.kind != "quantile"
+        return self.history_us or (DEFAULT_HISTORY if is_declined else 0)
 
     @property
     def reads_cost(self) -> bool:
@@ -743,7 +751,8 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
     presumes_zero = _presumes_zero(definition, conditions)
     missing = definition.missing if aggregate_traits(aggregate).reads_values and not presumes_zero else 0.0
     reads_calls = definition.event == call_event and definition.unit is None
-    history_us = DEFAULT_HISTORY if definition.cuped is None else definition.cuped
+    default_history = 0 if reads == "table" else DEFAULT_HISTORY  # a table's earlier rows may contain the test
+    history_us = default_history if definition.cuped is None else definition.cuped
 
     return Metric(
         name=name,
@@ -767,6 +776,7 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
         about=definition.about,
         bills=flag.bills if reads_calls else None,
         history_us=0 if definition.kind == "quantile" else history_us,
+        stated_history_us=definition.cuped,
         cap=definition.cap,
         default=None if definition.default is None else float(definition.default),
         margin=definition.margin,

@@ -278,6 +278,17 @@ class CapEffect:
 
 
 @dataclass(frozen=True, slots=True)
+class UnusedHistory:
+    """Why a metric's history does not adjust its change."""
+
+    reason: Literal["differed", "quantile", "absent", "few_units", "constant", "outliers", "weak"]
+    before: Mapping[str, SamplePair] = field(default_factory=dict)
+    """If the variations `differed`: the histories, by the name of the metric or of each part of a ratio."""
+    largest: float | None = None
+    """The largest of the `outliers`."""
+
+
+@dataclass(frozen=True, slots=True)
 class MetricStats:
     """A metric of a candidate and of control."""
 
@@ -316,6 +327,7 @@ class MetricStats:
     early: Mapping[str, EarlyEvents] = field(default_factory=dict)
     """By the name of the metric or its part."""
     cap: CapEffect | None = None
+    unused_history: UnusedHistory | None = None
     elapsed: float | None = None
     """For a sum so far: the share of the metric window that has passed for the average unit."""
     over_time: Sequence[SpanSamples] = ()

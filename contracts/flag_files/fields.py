@@ -285,8 +285,9 @@ class MetricDefinition(_Block):
     )
     cuped: HistoryField | None = Field(
         None,
-        description="How much of each unit's history before the release narrows the interval: `14d` by default, or "
-        "`false` for none. Quantiles use none.",
+        description="How much of each unit's history before the release narrows the interval, or `false` for none. "
+        "By default `14d` for events, and none for a `table`, whose earlier rows may contain the test. "
+        "Quantiles use none.",
     )
     cap: CapField | None = Field(
         None,

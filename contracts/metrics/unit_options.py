@@ -15,6 +15,9 @@ MAX_HISTORY: Final = 90 * DAY
 IMPORTED_HISTORY_MARK: Final = ".before."
 """Stands between a metric's event and its flag in the name of an outcome from `evidence import --before`."""
 
+IMPORTED_HISTORY_ID: Final = "before-"
+"""Precedes the metric's name in the `eventId` of such an outcome."""
+
 _PERCENTILE: Final = r"p([5-9][0-9](?:\.[0-9]{1,4})?)"
 
 

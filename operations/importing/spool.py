@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import MINUTE, Duration, Instant
-from contracts.metrics.unit_options import IMPORTED_HISTORY_MARK
+from contracts.metrics.unit_options import IMPORTED_HISTORY_ID, IMPORTED_HISTORY_MARK
 from contracts.times import MAX_TIME, MIN_TIME, format_time
 from contracts.wire.columns import KINDS, Kind
 from contracts.wire.markers import VERSION_MARKER
@@ -130,7 +130,8 @@ class EventSpool:
     def date_histories(self, before: Instant) -> None:
         """Give the outcomes of --before, of all files, one time that precedes all their rows and `before`."""
         is_history = (
-            f"flag_key IS NULL AND starts_with(identity, 'before-') AND contains(event, '{IMPORTED_HISTORY_MARK}')"
+            f"flag_key IS NULL AND starts_with(identity, '{IMPORTED_HISTORY_ID}') "
+            f"AND contains(event, '{IMPORTED_HISTORY_MARK}')"
         )
         [(first,)] = self.connection.sql(f"SELECT min(time) FROM spool WHERE {is_history}").fetchall()
         if first is not None:

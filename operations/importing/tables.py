@@ -14,7 +14,7 @@ from typing import Any, Final
 from contracts.durations import DAY, Instant
 from contracts.errors import SettingsError
 from contracts.flags import Contract, Metric, unit_kind
-from contracts.metrics.unit_options import IMPORTED_HISTORY_MARK
+from contracts.metrics.unit_options import IMPORTED_HISTORY_ID, IMPORTED_HISTORY_MARK
 from contracts.text.one_line import shorten
 from contracts.times import format_time, parse_time
 from contracts.wire.column_names import call_columns, snake_case
@@ -341,7 +341,7 @@ class TableImport:
                 encode({_event_json(values | {metric.field or "": "value"})})
             FROM (
                 SELECT min(file) AS file, min(line) AS line, coalesce(unit, row_id) AS unit_id, max({cell}) AS value,
-                    {start} - {DAY} AS time, {literal(f"before-{metric.name}")} AS identity,
+                    {start} - {DAY} AS time, {literal(IMPORTED_HISTORY_ID + metric.name)} AS identity,
                     strftime(make_timestamp({start} - {DAY}), '%Y-%m-%dT%H:%M:%S.%fZ') AS moment
                 FROM parsed WHERE isfinite({cell}) GROUP BY unit_id
             )"""

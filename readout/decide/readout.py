@@ -22,6 +22,7 @@ from readout.decide.checks import check_rows, grade_evidence
 from readout.decide.decision import advise, most_urgent, prove, with_steps
 from readout.decide.explain.explanation import DELETED, OUTDATED
 from readout.decide.gate.first_step import FirstStep, first_step
+from readout.decide.history_words import explain_unused, suggest_history
 from readout.decide.open_questions import describe_acknowledged, find_decisive_doubts, list_questions, with_questions
 from readout.decide.outline import (
     build_outline,
@@ -193,6 +194,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         doubts[name] = find_decisive_doubts(assessment, proofs[name], advice[name])
         proofs[name] = with_crossed_rates(assessment, proofs[name])
         notes += [*_describe_other_splits(assessment), *_describe_unweighted_units(assessment)]
+        notes += _describe_histories(assessment)
         notes += [*describe_gaps(assessment), *describe_responses(assessment)]
         notes += [*describe_omissions(assessment), *describe_strays(assessment)]
     advice = choose_winner(assessments, advice)
@@ -277,6 +279,18 @@ def _describe_other_splits(assessment: CandidateAssessment) -> Iterator[str]:
             f"The units' variations depend on those that they had under {shortlist(flags)} before the release. So "
             "their history could bias the results, and is not used."
         )
+
+
+def _describe_histories(assessment: CandidateAssessment) -> Iterator[str]:
+    """Say why a history is not used, unless a question does, and suggest one for the tables that a decision awaits."""
+    for metric in metrics_by_role(assessment.contract):
+        stats = assessment.stats.metrics[metric.name]
+        if stats.unused_history and "history" not in stats.second_readings:
+            yield explain_unused(metric, stats.unused_history, assessment.names)
+
+    undecided = [metric for metric in assessment.deciding_metrics if assessment.verdicts[metric.name].is_inconclusive]
+    if assessment.observed.phase == "ab" and (suggestion := suggest_history(undecided)):
+        yield suggestion
 
 
 def _describe_unweighted_units(assessment: CandidateAssessment) -> Iterator[str]:

@@ -22,12 +22,13 @@ from readout.observe.metrics.days import days_with_values
 from readout.observe.metrics.early_events import sample_early_events
 from readout.observe.metrics.field_use import read_field_use
 from readout.observe.metrics.findings import sample_findings, sample_low_values
+from readout.observe.metrics.history_use import HistoryUse, choose_history_use
 from readout.observe.metrics.influential_units import InfluenceFinder
 from readout.observe.metrics.over_time import TimeSampler
 from readout.observe.metrics.samples import MetricSampler
 from readout.observe.metrics.segments import Segment, find_segments
 from readout.observe.metrics.usage import sample_return_days, usage_of
-from readout.observe.metrics.variance_reduction import differed_before, measure_cap, measure_elapsed
+from readout.observe.metrics.variance_reduction import measure_cap, measure_elapsed
 from readout.observe.second_readings import SecondSampler
 from readout.observe.traffic.calls import read_calls, with_recounted_rates
 from readout.observe.traffic.dependence import find_dependent_flags
@@ -119,16 +120,16 @@ class CandidateReader:
     def _earlier_splits(self) -> list[str]:
         return find_dependent_flags(self._cohort(), self.population.context.earlier_assignments, among_exposed=False)
 
-    def _choose_adjustment(self, metric: Metric | RatioMetric) -> dict[str, list[SamplePair]]:
-        """Use a metric's history if that is fair. If the variations differed before, return it as a second reading."""
-        if self._earlier_splits or not any(part.name in self.population.context.histories for part in metric.parts):
-            return {}
-        adjusted = replace(self._sampler(metric, self._measure(metric).values), uses_history=True).pair()
-        if differed_before(adjusted, self.population.history.contract):
-            return {"history": [adjusted]}
-        if adjusted.control.adjustment:
+    def _choose_history_use(self, metric: Metric | RatioMetric) -> HistoryUse:
+        """Decide whether a metric's samples use its history. Obstacles for all metrics have notes of their own."""
+        context = self.population.context
+        is_biased = self._earlier_splits and any(part.history_us for part in metric.parts)
+        if self.population.phase != "ab" or context.problem or is_biased:
+            return HistoryUse()
+        use = choose_history_use(self._sampler(metric, self._measure(metric).values), metric, context.histories)
+        if use.adjusts:
             self._adjusted.add(metric.name)
-        return {}
+        return use
 
     @cached_property
     def _second_sampler(self) -> SecondSampler:
@@ -179,7 +180,8 @@ class CandidateReader:
         """Return all statistics of a metric. Those that only a decision needs are left out for the role `other`."""
         cohort = self._cohort(unit=metric.unit)
         measured = self._measure(metric)
-        with_history = self._choose_adjustment(metric)
+        history = self._choose_history_use(metric)
+        with_history = {"history": [history.second_reading]} if history.second_reading else {}
         sampler, contrast = self._prepare_sampler(metric)
 
         overall = sampler.pair()
@@ -200,6 +202,7 @@ class CandidateReader:
             usage=usage_of(cohort, metric),
             alongside={rival: sampler.without(spans).pair() for rival, spans in self._spans_without_rival.items()},
             cap=measure_cap(sampler, metric, measured.cap, so_far=self.population.is_provisional),
+            unused_history=history.unused,
             elapsed=measure_elapsed(sampler, metric),
         )
 

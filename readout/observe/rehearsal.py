@@ -78,7 +78,8 @@ def _measure_control(reader: SnapshotReader, history: ExperimentHistory, test: T
     samples: dict[str, MetricSample] = {}
     for metric in contract.all_metrics:
         cohort = cohorts[metric.unit]
-        sampler = MetricSampler(cohort, measure(cohort, metric).values, metric.quantile, uses_history=True)
+        uses_history = any(part.history_us for part in metric.parts)
+        sampler = MetricSampler(cohort, measure(cohort, metric).values, metric.quantile, uses_history=uses_history)
         samples[metric.name] = sampler.pair().control
 
     units = cohorts[None].units.control

@@ -101,6 +101,10 @@ def measure(cohort: Cohort, metric: Metric | RatioMetric, *, so_far: bool = Fals
     """
     if isinstance(metric, RatioMetric):
         numerator, denominator = (measure(cohort, part, so_far=so_far) for part in metric.parts)
+        if metric.numerator.history_us and not metric.denominator.history_us:
+            denominator = _without_history(denominator)
+        elif metric.denominator.history_us and not metric.numerator.history_us:
+            numerator = _without_history(numerator)
         return _combine_ratio(cohort, numerator, denominator)
 
     interrupted = [] if so_far else _find_interrupted(cohort, metric)
@@ -147,6 +151,15 @@ def time_until_due(metric: Metric, *, so_far: bool) -> Duration:
     if not so_far:
         return metric.window.minimum
     return min(metric.window.minimum, metric.after_us + (DAY if is_conversion_rate(metric) else HOUR))
+
+
+def _without_history(part: CohortMeasurement) -> CohortMeasurement:
+    """Drop the history of a ratio's part with `cuped: false`, so that only its other part adjusts the ratio."""
+    return replace(part, values=partial(_read_without_history, read_values=part.values))
+
+
+def _read_without_history(group: UnitGroup, read_values: ReadValues) -> GroupValues:
+    return replace(read_values(group), history=None)
 
 
 def _combine_ratio(cohort: Cohort, numerator: CohortMeasurement, denominator: CohortMeasurement) -> CohortMeasurement:

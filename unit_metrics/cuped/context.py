@@ -33,7 +33,8 @@ class UnitContext:
             return cls()
         try:
             histories = read_histories(reader, contract, until)
-            earlier = read_assignments(reader, span_of_history(contract, until)) if histories else {}
+            may_adjust = any(metric.history_us and metric.name in histories for metric in contract.plain_metrics)
+            earlier = read_assignments(reader, span_of_history(contract, until)) if may_adjust else {}
             return cls(histories, earlier, sample_other_flags(reader, contract.flag_key, test))
         except DamagedFile as error:
             return cls(problem=str(error))

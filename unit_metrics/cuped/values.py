@@ -21,7 +21,7 @@ from contracts.durations import DAY, Instant
 from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
 from contracts.flags import Contract, Metric
 from contracts.metrics.aggregates import aggregate_traits
-from contracts.metrics.unit_options import IMPORTED_HISTORY_MARK
+from contracts.metrics.unit_options import IMPORTED_HISTORY_ID, IMPORTED_HISTORY_MARK
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import is_run_start, map_lookup, to_microseconds
 from sinks.snapshot import known_flag_keys
@@ -61,6 +61,8 @@ _WITHOUT_FLAG: Final = """
     WHERE coalesce(guardrail, event) IN {names} AND NOT starts_with(unit_id, {anonymous})
 """
 
+_IMPORTED_IDS: Final = "SELECT DISTINCT event_id FROM unit_events WHERE event IN {imported}"
+
 _OF_TABLE: Final = """
     SELECT hash(unit_id) AS unit, {aggregate} AS value
     FROM (
@@ -74,12 +76,12 @@ _OF_TABLE: Final = """
 
 def span_of_history(contract: Contract, until: Instant) -> TimeSpan:
     """Return the span that has the histories of all metrics; it is empty if no metric has any."""
-    return TimeSpan(until - contract.history_us, until)
+    return TimeSpan(until - max((metric.compared_history_us for metric in contract.plain_metrics), default=0), until)
 
 
 def read_histories(reader: SnapshotReader, contract: Contract, until: Instant) -> UnitHistories:
     """Return the histories that end at a time."""
-    metrics = [metric for metric in contract.plain_metrics if metric.history_us]
+    metrics = [metric for metric in contract.plain_metrics if metric.compared_history_us]
     parts = []
     if of_tables := [metric for metric in metrics if metric.table]:
         parts += reader.undivided.map(partial(_read_tables, of_tables, until))
@@ -109,8 +111,18 @@ class _HistoryTask:
         schema = self._converter.schema
         passes = ChunkPasses(_NO_CALLS, schema, partial(self._read_rows, records), self._measure)
         units = UnitSlice(0, 1, chunk_count=count, chunks=range(count))
+        imported = self._find_imported(records)
         with closing(passes.run(units, estimate_bytes(schema, 2 * CALLS_PER_CHUNK))) as chunks:
-            return [*map(self._as_histories, chunks)]
+            return [self._as_histories(chunk, imported) for chunk in chunks]
+
+    def _find_imported(self, records: LakeRecords) -> set[str]:
+        """Return the names of the metrics that have values from `evidence import --before`."""
+        if not records.has_files("unit_events"):
+            return set()
+        events = [metric.event + IMPORTED_HISTORY_MARK + self.contract.flag_key for metric in self.metrics]
+        batches = records.query(_IMPORTED_IDS.format(imported=string_list(events)))
+        ids = {event_id for rows in batches for event_id in rows["event_id"].to_pylist()}
+        return {metric.name for metric in self.metrics if IMPORTED_HISTORY_ID + metric.name in ids}
 
     @cached_property
     def _converter(self) -> ReadingConverter:
@@ -173,13 +185,16 @@ class _HistoryTask:
         measured = {"unit": unit[order][is_first]}
         for column in columns:
             values = readings[column.name].to_numpy()[order]
-            is_counted = np.isfinite(values) & (time[order] >= self.span.until - column.metric.history_us)
+            is_counted = np.isfinite(values) & (time[order] >= self.span.until - column.metric.compared_history_us)
             sizes = np.bincount(group[is_counted], minlength=len(measured["unit"]))
             measured[column.name] = aggregate_groups(column.metric, values[is_counted], group[is_counted], sizes)
         return pa.table(measured)
 
-    def _as_histories(self, measured: pa.Table) -> UnitHistories:
-        return {column.title: _as_history(measured, column.name) for column in self._converter.sources[0].columns}
+    def _as_histories(self, measured: pa.Table, imported: Collection[str]) -> UnitHistories:
+        return {
+            column.title: _as_history(measured, column.name)._replace(is_imported=column.title in imported)
+            for column in self._converter.sources[0].columns
+        }
 
 
 def _under_one_flag(readings: pa.Table, columns: Sequence[str]) -> pa.Table:
@@ -208,7 +223,7 @@ def _read_tables(metrics: Sequence[Metric], until: Instant, records: LakeRecords
             aggregate=aggregate_sql(metric, "reading"),
             reading="1::DOUBLE" if is_counted else "value",
             relation=relation_name(metric),
-            since=max(until - metric.history_us, kept_since),
+            since=max(until - metric.compared_history_us, kept_since),
             until=until,
         )
         histories[metric.name] = _as_history(records.connection.sql(query).to_arrow_table(), "value")

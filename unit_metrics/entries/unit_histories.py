@@ -19,13 +19,16 @@ class UnitHistory(NamedTuple):
     units: Integers
     """Their hashes, in ascending order."""
     values: Floats
+    is_imported: bool = False
+    """Whether `evidence import --before` has given any of the values."""
 
     @classmethod
     def combine(cls, parts: Iterable[UnitHistory]) -> Self:
         """Return the history of all units, given at least one part in any order."""
-        units, values = map(np.concatenate, zip(*parts, strict=True))
+        all_units, all_values, are_imported = zip(*parts, strict=True)
+        units, values = np.concatenate(all_units), np.concatenate(all_values)
         order = np.argsort(units)
-        return cls(units[order], values[order])
+        return cls(units[order], values[order], any(are_imported))
 
     def of_units(self, units: Integers) -> Floats:
         """Return the value of each unit, or NaN. The history must not be empty."""

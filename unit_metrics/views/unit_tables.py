@@ -81,7 +81,8 @@ class _MetricValues:
         columns["value"] = pa.array(values.total / size, pa.float64(), mask=size == 0)
         columns["numerator"] = pa.array(weight * values.total, pa.float64(), mask=has_no_sum)
         columns["denominator"] = pa.array(weight * size, pa.float64(), mask=has_no_sum)
-        history = np.full(len(group), np.nan) if values.history is None else values.history
+        has_history = values.history is not None and self.metric.parts[0].history_us
+        history = values.history if has_history else np.full(len(group), np.nan)
         columns["history"] = pa.array(history, pa.float64(), from_pandas=True)
         return pa.table(columns).filter(values.is_due & ~np.isnan(values.total))
 

@@ -7,6 +7,7 @@ from typing import Self
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
+from readout.decide.history_words import describe_difference
 from readout.decide.question import Question
 from readout.decide.second_readings.comparison_context import ComparisonContext
 from readout.decide.second_readings.reading import SecondReading
@@ -23,12 +24,15 @@ class WithHistory(SecondReading):
     @property
     def question(self) -> Question:
         assign_anew = self.context.start_over("assign the units anew, with another salt")
+        seen = f"The variations differed in {plain(self.metric.name)} before the release."
+        if self.stats.unused_history:  # a readout that an earlier version has saved lacks the values
+            seen = describe_difference(self.metric, self.stats.unused_history, self.context.names)
         return Question(
             "Were the variations assigned at random?",
             yes=_turn_off_history(self.metric),
             no="keep control, since the file is no fair test" if self.context.observed.imported else assign_anew,
             condition="allowing for that difference",
-            seen=f"The variations differed in {plain(self.metric.name)} before the release, so its change is plain.",
+            seen=seen,
         )
 
     @property
@@ -68,4 +72,7 @@ class WithoutHistory(SecondReading):
 
 
 def _turn_off_history(metric: Metric | RatioMetric) -> str:
-    return f"add cuped: false to the metric {join_names(part.name for part in metric.parts)}"
+    names = join_names(part.name for part in metric.parts)
+    if any(part.stated_history_us is not None for part in metric.parts):
+        return f"set cuped: false in the metric {names}"
+    return f"add cuped: false to the metric {names}"

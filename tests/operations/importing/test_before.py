@@ -1,11 +1,13 @@
 """`--before` takes each unit's history from a column."""
 
 from random import Random
+from statistics import fmean
 
 import pytest
 
 from contracts.errors import SettingsError
 from tests.support.importing_user import tickets
+from tests.support.readout.releases import said
 
 pytestmark = pytest.mark.slow
 
@@ -53,3 +55,54 @@ def test_a_later_file_adds_the_history_of_its_units(user):
     user.imports("first.csv", *rows[:400], **options)
     user.imports("second.csv", *rows[400:], **options)
     assert user.readout("shop").metrics[0].cuped_width < 0.5
+
+
+@pytest.mark.nightly
+def test_cuped_false_breaks_no_import_and_the_earlier_values_stay_in_the_readout(user):
+    rows = orders(lead=2)
+    user.imports("shop.csv", *rows, before=(("revenue", "revenue_before"),))
+    control, candidate = (fmean(filter(None, (row["revenue_before"] for row in rows[arm::2]))) for arm in (0, 1))
+    values = f"revenue was {candidate:.1f} in candidate, against {control:.1f} in control"
+    assert values in said(user.readout("shop"))
+
+    file = user.settings.flags / "shop.yaml"
+    file.write_text(file.read_text().replace("goal: increase", "goal: increase, cuped: false"))
+    user.imports("shop.csv")
+    user.imports("other.csv", *tickets(20), flag="other")
+    user.imports("other.csv", *tickets(30), flag="other", replaces=True)  # imports shop.csv again
+
+    result = user.readout("shop")
+    assert (result.metrics[0].verdict, result.metrics[0].cuped_width) == ("better", None)
+    assert f"{values}. With cuped: false" in said(result)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("count", "earlier", "reason"),
+    [
+        (600, lambda _, value: value, None),
+        (600, lambda n, value: 20_000 if n == 8 else value, "a few extreme values, up to 20,000,"),
+        (600, lambda *_: 0, "all its values are equal"),
+        (600, lambda n, _: n // 2 % 2, "it would narrow the interval by under 1%"),
+        (190, lambda _, value: value, "a variation has fewer than 100 values"),
+    ],
+)
+def test_an_unused_history_has_one_line_with_the_reason(user, count, earlier, reason):
+    rows = [row | {"revenue_before": earlier(n, row["revenue_before"])} for n, row in enumerate(orders()[:count])]
+    user.imports("shop.csv", *rows, before=(("revenue", "revenue_before"),))
+    result = user.readout("shop")
+    lines = [note for note in result.notes if "history" in note]
+    assert [f"of revenue is not used: {reason}" in line for line in lines] == ([True] if reason else [])
+    assert (result.metrics[0].cuped_width is None) == bool(reason)
+
+    if "cap: p99" in "".join(lines):
+        file = user.settings.flags / "shop.yaml"
+        file.write_text(file.read_text().replace("goal: increase", "goal: increase, cap: p99"))
+        user.imports("shop.csv")
+        assert user.readout("shop").metrics[0].cuped_width < 0.5
+
+
+def test_an_empty_column_is_named(user):
+    rows = [row | {"revenue_before": ""} for row in orders()[:20]]
+    user.imports("shop.csv", *rows, before=(("revenue", "revenue_before"),))
+    assert "no history: the column 'revenue_before' of --before has no values" in "\n".join(user.notes)
