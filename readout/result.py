@@ -182,6 +182,11 @@ class QuestionRow(Struct, frozen=True, kw_only=True):
     subjects: Sequence[str]
     """Hashes of what `evidence signals ack` would confirm; empty if that command is no answer."""
 
+    @property
+    def findings(self) -> list[str]:
+        """The sentences that lead to the question."""
+        return [*filter(None, [self.detail, *self.results])]
+
     def __str__(self) -> str:
         return "{} If so, {}. If not, {}.".format(self.text, *self.answers)
 

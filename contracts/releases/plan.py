@@ -80,7 +80,7 @@ Audience = Annotated[
 class OfflineTime(BaseModel):
     """A time that is left out of the A/B test."""
 
-    model_config = ConfigDict(strict=True, frozen=True, extra="forbid")
+    model_config = ConfigDict(strict=True, frozen=True, extra="forbid", alias_generator=to_camel)
 
     from_: EventTime = Field(alias="from", description="When the time begins, with a time zone.")
     until: EventTime = Field(description="When it ends.")

@@ -15,7 +15,7 @@ from readout.decide.proofs.proof import Proof
 from readout.decide.question import Question
 from readout.decide.questions import questions_beside
 from readout.format import moment
-from readout.observed import ObservedRelease, metrics_by_role
+from readout.observed import ObservedRelease
 from readout.result import STOP_STEPS, QuestionRow, ReasonRow
 
 
@@ -24,7 +24,10 @@ def find_decisive_doubts(
 ) -> list[ReleaseObjection]:
     """Return a candidate's doubts that may be harm, or are among the only reasons against a better step."""
     doubts = [objection for proof in proofs for objection in proof.objections if objection.question]
-    doubts += questions_beside(assessment, metrics_by_role(assessment.contract))
+    doubts += questions_beside(assessment, assessment.deciding_metrics)
+    of_deciding = {doubt.question for doubt in doubts}
+    others = (metric for metric in assessment.contract.all_metrics if metric.role == "other")
+    doubts += [doubt for doubt in questions_beside(assessment, others) if doubt.question not in of_deciding]
     doubts += ask_about_high_passes(assessment)
     if not doubts or advice.step is None or assessment.observed.is_superseded:
         return []

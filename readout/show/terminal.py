@@ -32,7 +32,7 @@ _CASE_LENGTH: Final = 60
 def render_readout(readout: BaseReadout, width: int, trace_url: str | None = None) -> RenderableType:
     """Return the readout for a rich console of this width; `trace_url` is the pattern for the address of a trace."""
     paragraph, advice = words.advice(readout)
-    sections = [*_advice_table(advice), *_questions(readout)]
+    sections: list[RenderableType] = []
     if isinstance(readout, FullReadout) and (live_words.has_counted_values(readout) or not readout.provisional):
         sections += _comparison(readout, width)
     sections += [*_provisional_values(readout), *_right_now(readout)]
@@ -49,6 +49,8 @@ def render_readout(readout: BaseReadout, width: int, trace_url: str | None = Non
         *_pipeline_alert(readout),
         *_signal_alerts(readout),
         *_heading(readout, paragraph),
+        *map(_after_blank_line, _advice_table(advice)),
+        *_questions(readout),
         *map(_after_blank_line, sections),
         Padding(_footer(readout), (1, 0)),
     )
@@ -117,13 +119,12 @@ def _advice_table(advice: Sequence[words.AdviceRow]) -> Iterator[RenderableType]
 def _questions(readout: BaseReadout) -> Iterator[Text]:
     """Yield each open question with its answers, on lines that are not wrapped, so that they can be copied."""
     for question in readout.questions:
-        yield Text.assemble(
-            (f"Question: {question.text}\n", "bold yellow"), safe_text(questions.describe_question(question))
-        )
+        yield Text(f"\nQuestion: {question.text}", "bold yellow")
+        yield Text("\n".join(map(safe_text, question.findings)))
         yes, no = map(safe_text, question.answers)
         yield Text.assemble(("  Yes  ", "bold"), yes, ("\n  No   ", "bold"), no, no_wrap=True, overflow="ignore")
     if readout.questions:
-        yield Text(safe_text(questions.describe_what_follows(readout)))
+        yield Text(safe_text(questions.describe_what_follows(readout)), no_wrap=True, overflow="ignore")
 
 
 def _right_now(readout: BaseReadout) -> Iterator[Table]:

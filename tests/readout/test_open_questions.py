@@ -46,9 +46,9 @@ def test_a_question_stands_apart_and_is_shown_once(tmp_path):
     assert explanation.summary(result).endswith("Deploy any edit, and then run evidence readout route.")
     assert any(reason.question == question.id and question.text in reason.text for reason in result.reasons)
 
-    console = Console(width=100)
+    console = Console(width=50)
     with console.capture() as captured:
-        console.print(render_readout(result, 100), crop=False)
+        console.print(render_readout(result, 50), crop=False)
     lines = [line.rstrip() for line in captured.get().splitlines()]
     assert [line for line in lines if question.text in line] == ["Question: Is it a bot or a test?"]
     assert f"  No   {question.answers[1]}" in lines

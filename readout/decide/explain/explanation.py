@@ -8,7 +8,7 @@ from contracts.releases.steps import Step
 from contracts.releases.summaries import ReleaseSummary
 from contracts.text.formatting import amount, verb_for
 from readout.decide.explain.pauses import describe_accepted_prices, pause_headline, stops_harm
-from readout.decide.explain.questions import ask_in_one_paragraph, describe_question, mention_questions
+from readout.decide.explain.questions import ask_in_one_paragraph, mention_questions
 from readout.decide.explain.reasons import reasons
 from readout.decide.explain.release_steps import (
     describe_approval,
@@ -147,7 +147,7 @@ def brief(readout: BaseReadout) -> str:
         if readout.next_step != "continue":
             sentences.sort(key=lambda sentence: sentence.endswith((*endings,)))
         if readout.questions and not (sentences and stops_harm(readout)):
-            return f"{describe_question(readout.questions[0])} {readout.questions[0].text}"
+            return f"{readout.questions[0].findings[0]} {readout.questions[0].text}"
         if sentences:
             return sentences[0]
     return summary(readout)

@@ -1,7 +1,8 @@
 """Words the open questions of a readout."""
 
+from contracts.releases.commands import flag_command
 from readout.decide.explain.pauses import next_command
-from readout.result import BaseReadout, QuestionRow
+from readout.result import BaseReadout
 
 
 def count_open_questions(readout: BaseReadout) -> int:
@@ -15,14 +16,14 @@ def mention_questions(readout: BaseReadout) -> str:
     return {0: "", 1: "; a question is open"}.get(count, f"; {count} questions are open")
 
 
-def describe_question(question: QuestionRow) -> str:
-    """Return the sentences that lead to a question."""
-    return " ".join([question.detail, *question.results]).strip()
+def refer_to_questions(readout: BaseReadout) -> str:
+    """Say where the open questions are, if there are any."""
+    return f"To answer, run {flag_command('readout', readout.flag_key)}." if readout.questions else ""
 
 
 def ask_in_one_paragraph(readout: BaseReadout) -> list[str]:
     """Return all questions with their answers, for a place that has only running text."""
-    sentences = [f"{describe_question(question)} {question}" for question in readout.questions]
+    sentences = [" ".join([*question.findings, str(question)]) for question in readout.questions]
     return [*sentences, describe_what_follows(readout)] if sentences else []
 
 

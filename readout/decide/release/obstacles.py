@@ -7,6 +7,7 @@ from contracts.releases.plan import Stage
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.text.formatting import noun_for
 from readout.decide.explain import explanation, gate_words
+from readout.decide.explain.questions import refer_to_questions
 from readout.decide.explain.release_steps import WITHDRAWN, describe_traffic
 from readout.format import join_names
 from readout.release_result import ObservedPlan, SplitTraffic
@@ -88,4 +89,5 @@ def _before_growth(
         if gate.variation == flag.candidate and gate.status == "worse" and not is_overruled:
             yield Obstacle("early", f"{gate_words.headline(gate)}.")
     if readout.next_step != _PROPOSED_BY[stage]:
-        yield Obstacle("early", f"{explanation.headline(readout)}. {explanation.summary(readout)}")
+        sentences = [f"{explanation.headline(readout)}.", explanation.lead(readout), refer_to_questions(readout)]
+        yield Obstacle("early", " ".join(filter(None, sentences)))

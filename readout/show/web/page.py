@@ -131,7 +131,7 @@ def _release_rows(readout: BaseReadout) -> tuple[list[tuple[str, str]], list[tup
         return [], []
     traffic = readout.release.traffic
     routine = set() if traffic and traffic.status == "differs" else {"Planned", "Observed"}
-    said = explanation.summary(readout)
+    said = f"{explanation.lead(readout)} {questions.refer_to_questions(readout)}".strip()
     shown_rows: list[tuple[str, str]] = []
     routine_rows: list[tuple[str, str]] = []
     for title, text in release_words.summary(readout.flag_key, readout.release):
