@@ -134,7 +134,7 @@ def test_findings_count_for_the_variation_of_the_request_that_they_name(tmp_path
     assert play.read().proposal == proposal
 
 
-def judged(root, failures, **fields):
+def judged(root, failures, *, has_flag=True, **fields):
     """Play a better candidate whose judge passes with 0.9, and fails this many of the candidate's answers with 0.1."""
     play = Play(root, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
     for day, unit, variation, rate in better(play, count=1_200):
@@ -142,7 +142,7 @@ def judged(root, failures, **fields):
         fails = variation == "candidate" and failures > 0
         failures -= fails
         score = {"value": 0.1, "confirmed": True} if fails else {"value": 0.9, "severity": "info"}
-        play.send("guardrails", day, unit, variation, **SEVERE | score | fields)
+        play.send("guardrails", day, unit, has_flag and variation, **SEVERE | score | fields)
     return play
 
 
@@ -150,8 +150,8 @@ def judged(root, failures, **fields):
     ("fields", "is_asked"),
     [
         ({}, True),
-        ({"flagKey": None, "variation": None}, True),
-        ({"flagKey": None, "variation": None, "unitId": "of another product"}, False),
+        ({"has_flag": False}, True),
+        ({"has_flag": False, "unitId": "of another product"}, False),
         ({"value": 0.1}, False),
     ],
     ids=["judge", "no flag", "other units", "low passes"],
