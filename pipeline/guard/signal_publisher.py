@@ -134,7 +134,10 @@ class SignalPublisher:
         for signal in signals:
             self._on_change(signal)
             if signal.ended is not None:
-                log.info("rollback signal %s of %s, %s has ended", signal.id, signal.flag_key, signal.rule)
+                # A finding or a question outlasts its signal, and a backfill logs only that signal's end.
+                level = logging.WARNING if signal.kind == "severe_issue" else logging.INFO
+                name = f"{signal.id} of {signal.flag_key}, {signal.rule}"
+                log.log(level, "rollback signal %s has ended: %s", name, signal.summary)
                 with self._lock:
                     # The next sync with the lake queues the message that the signal has ended. If the signal itself is
                     # still unsent, the sync queues it first.

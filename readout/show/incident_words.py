@@ -78,7 +78,7 @@ def next_action(signal: Signal, rollback: RollbackRecord | None, plan: PlannedFl
         return "To restart", how_to_restart(signal.flag_key, has_plan=plan is not None)
     stop_command = plan.stop_command(signal.variation) if plan and signal.asks_for_stop else None
     action = stop_command or signal.action.immediate or "The flag file does not say (rollbackAction.immediate)."
-    only_asks = signal.doubted_check or (signal.unusual and signal.severity == "warning")
+    only_asks = signal.severity == "warning" and (signal.kind == "severe_issue" or signal.unusual)
     return "What to do" if only_asks else "To stop at once", action
 
 

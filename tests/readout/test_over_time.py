@@ -470,6 +470,6 @@ def test_an_imported_test_has_its_last_day(tmp_path):
     days = points(result, "calendar")
     assert [point.control_units + point.units for point in days] == [288, 288, 224]
     assert days[0].value == 1
-    assert "the last day of an import may be incomplete" in page(result)
+    assert "the last day may be incomplete" in page(result)
     assert days[-1].until_time - days[0].from_time == timedelta(days=3)
     assert effect(result).change.latest.effect == days[-1].effect

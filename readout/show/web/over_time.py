@@ -65,6 +65,8 @@ class EffectCharts(NamedTuple):
     text: str
     """Says that the effect has changed, is steady, or was not checked."""
     has_changed: bool
+    has_today: bool
+    """Whether a bar has a day that is not over, because the lake's windows were closed early."""
     is_notable: bool
 
 
@@ -119,6 +121,7 @@ def effect_charts(readout: FullReadout) -> Iterator[EffectCharts]:
             zero=axis.place(0),
             overall=axis.place(*overall) if overall else None,
             text=effect.text,
+            has_today=any(point.until_time > readout.as_of for point in series[0] if point.until_time),
             has_changed=effect.change is not None,
             is_notable=row.role == "primary" or is_harmed or effect.change is not None,
         )
