@@ -137,7 +137,7 @@ PROBLEMS: Final = TableSpec(
 
 UNITS: Final = TableSpec("units", _texts("flag_key experiment_key state") | UNIT_COLUMNS, version=2)
 
-UNIT_METRICS: Final = TableSpec("unit_metrics", _texts("flag_key experiment_key candidate") | VALUE_COLUMNS, version=4)
+UNIT_METRICS: Final = TableSpec("unit_metrics", _texts("flag_key experiment_key candidate") | VALUE_COLUMNS, version=5)
 
 RESULTS: Final = TableSpec(
     "results",
@@ -145,10 +145,10 @@ RESULTS: Final = TableSpec(
     | _texts("state owner")
     | {"complete_through": TIMESTAMP}
     | _texts("headline explanation"),
-    version=3,
+    version=4,
 )
 
-SEGMENTS: Final = TableSpec("segments", effect_columns(SegmentRow), version=2)
+SEGMENTS: Final = TableSpec("segments", effect_columns(SegmentRow), version=3)
 
 OVER_TIME: Final = TableSpec("results_over_time", over_time_columns())
 
