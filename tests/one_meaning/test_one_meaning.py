@@ -213,7 +213,10 @@ def test_severe_issues_and_missing_telemetry_see_all_their_events(drawn):
     for check in (event for event in drawn.events if event.source == "guardrail" and not event.variation):
         earlier = [each for each in exposures if each.unit == check.unit and each.time <= check.time + model.EARLINESS]
         just_before = [each for each in earlier if each.time >= check.time - 60]
-        checks += [check] * ({each.variation for each in just_before or earlier} == {"candidate"})
+        trace = check.fields.get("traceId", "none")
+        traced = [each for each in exposures if each.unit == check.unit and each.fields["traceId"] == trace]
+        is_of_candidate = {each.variation for each in traced or just_before or earlier} == {"candidate"}
+        checks += [check] * (is_of_candidate and "attributes" not in check.fields)  # the mark is the only attribute
     findings = (each for each in checks if abs(each.fields["v"]) >= 0.5)
     reports = {(each.unit, each.time) for each in findings if each.fields["severity"] == "severe"}
     severe = drawn.detectors["severe"]

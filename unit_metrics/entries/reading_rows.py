@@ -85,7 +85,8 @@ class ReadingConverter:
     @cached_property
     def flagless_columns(self) -> Sequence[MetricColumn]:
         """The metrics that may read events without a flag."""
-        return [column for column in self.sources[0].columns if column.is_by_unit and not column.metric.table]
+        of_events = (source for source in self.sources if not source.table)
+        return [column for source in of_events for column in source.columns if column.is_by_unit]
 
     @cached_property
     def schema(self) -> pa.Schema:

@@ -97,6 +97,13 @@ def test_the_printed_code_gives_every_metric_a_value(contract, monkeypatch):
     ]
 
 
+def test_the_feedback_of_a_run_without_an_assignment_is_read_by_no_metric(contract):
+    event = {"event": "task_done", "unitId": "u", "solved": True, "attributes": {"evidence.unassigned": "true"}}
+    assert describe(contract, "outcome", json.dumps(event).encode()) == [
+        "Without a flag: outcome task_done of a run without an assignment, which counts only as history."
+    ]
+
+
 def test_a_wrong_event_field_or_model_is_named_once(contract):
     misnamed = outcome("u", 0)
     assert describe(contract, "outcome", misnamed, misnamed, misnamed.replace(b"done", b"task_done")) == [

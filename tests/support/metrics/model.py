@@ -10,7 +10,7 @@ from tests.support import ROOT
 from tests.support.metrics.strategies import END, HOUR, STATES
 
 FIELDS = {"event", "guardrail", "table", "columns", "field", "where", "kind", "quantile", "aggregate", "missing"}
-FIELDS |= {"default", "after", "window", "minimum_window", "unit", "numerator", "denominator"}
+FIELDS |= {"default", "after", "window", "minimum_window", "unit", "about", "numerator", "denominator"}
 """The fields of metrics that the model knows."""
 
 AGGREGATES = {
@@ -144,6 +144,7 @@ class Model:
             is_read = (
                 event.source in metric and event.time < self.known and (event.variation or self.reader.has_flagless)
             )
+            is_read = is_read and not self.is_outside(event)
             is_wanted = all(matches(event.fields.get(name), wanted) for name, wanted in metric.get("where", {}).items())
             if metric.get("aggregate") == "happened" and (needs_value or "guardrail" in metric):
                 is_wanted = is_wanted and is_read and (event.fields["v"] or 0) > 0  # a check that passed is no incident
@@ -153,6 +154,13 @@ class Model:
                 yield replace(event, fields=event.fields | {"v": metric["default"]})
             elif is_read and is_wanted and self.is_unknown_without_field():
                 yield event
+
+    def is_outside(self, event):
+        """Return whether an event is left out because of its request. Only marked events have attributes."""
+        about, trace = self.metric.get("about"), event.fields.get("traceId")
+        if about == "request" and trace:
+            return not any(each.unit == event.unit and each.fields["traceId"] == trace for each in self.exposures)
+        return about != "unit" and "attributes" in event.fields
 
     def is_unknown_without_field(self):
         """Return whether the metric sums expenses, which are unknown if a unit's events have no amount."""

@@ -5,6 +5,7 @@ import zlib
 from dataclasses import dataclass, field
 
 from contracts.metrics.aggregates import AGGREGATES, aggregate_traits
+from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
 from tests.support.readout.releases import Play, at
 
 HOUR = 3_600
@@ -27,6 +28,8 @@ FIELDS = {
     "urgent": [None, True, 1, "yes", False],
     "release": [None, "1.1", "1.10", "2"],
 }
+REQUESTS = [{}, {"traceId": f"{0:032}"}, {"attributes": {UNASSIGNED_ATTRIBUTE: "true"}}, {"traceId": "of another flag"}]
+"""What an event without a flag says of its request."""
 
 
 @dataclass
@@ -64,6 +67,7 @@ def draw_metrics(rng):
     metrics["with_default"] = metrics["events"] | {"field": "v", "aggregate": "mean", "default": 1}
     weighted = {"field": "v", "kind": "quantile", "aggregate": "each_weighted", "quantile": 0.6}
     metrics["weighted"] = metrics["events"] | weighted
+    metrics |= {f"of_{about}": metrics["events"] | {"about": about} for about in ("request", "unit")}
     return metrics
 
 
@@ -130,6 +134,7 @@ def draw_events(rng, number):
         if variation:
             yield Event(source, unit, variation, time, fields)
         else:
+            fields |= {} if source == "table" else REQUESTS[count % len(REQUESTS)]
             yield Event(source, rng.choice([unit, customer]), None, time + (count + 1) / 50, fields)
 
 
