@@ -189,7 +189,7 @@ def test_a_history_that_explains_harm_is_doubted_until_the_start_of_the_test_is_
     play.call(6, "other last", "candidate")
 
     result = play.read()
-    is_asked = "If not, add states: [{state: ab, from: 2026-06-08T00:00:00Z}]." in said(result)
+    is_asked = "If not, set states: [{state: ab, from: 2026-06-08T00:00:00Z}] in the experiment." in said(result)
     assert (result.proposal, is_asked) == (("expand", False) if price == 1 else ("continue", True))
 
     play.edit(states=[("ab", 0)])

@@ -153,7 +153,7 @@ def test_a_small_customer_with_much_of_the_total_cannot_cause_a_win(tmp_path):
         customer = "acme" if number % 25 == 0 else unit
         cost = 1 if customer != "acme" else 50 if variation == "control" else 1
         play.call(day, unit, variation, cost=cost, ran={"attributes": {"customer_id": customer}})
-    assert "The customer_id 'acme' has 66% of a variation's total" in said(play.read())
+    assert "The customer_id 'acme' has 66% of control's total" in said(play.read())
 
 
 @pytest.mark.slow
