@@ -84,7 +84,7 @@ def _compare(thing: str, now: set[str]) -> None:
     demanded = {name for name in now - before if before and name != _optional(name) and is_documented(name)}
     if thing.startswith(("client ", "api ", "flag-file")):  # a new method or optional block may have required parts
         additions = now - before
-        demanded = {name for name in demanded if name.rpartition(".")[0] not in additions}
+        demanded = {name for name in demanded if name.rpartition(".")[0].removesuffix("[]") not in additions}
     assert not gone, f"gone from {thing}: {', '.join(sorted(gone))}. {REMEDY}"
     assert not demanded, f"{thing} did not need {', '.join(sorted(demanded))}; make it optional"
 
