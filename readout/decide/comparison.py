@@ -145,8 +145,7 @@ def falls_behind(subgroup: MetricComparison, metric: Metric | RatioMetric, overa
     """Return whether a subgroup's whole interval is worse than the overall effect, or than 0 if that is unknown.
 
     Effects are compared in the unit of the margin. If all units cost 20% more, a segment with +26% (+15% to +38%) does
-    not fall behind, however expensive its requests are. An overall gain counts as 0 unless its plain 95% interval shows
-    it, since one large order outside of the subgroup can cause it.
+    not fall behind, however expensive its requests are. Other units decide this, so only `shows_loss` means harm.
     """
     if subgroup.effect is None:
         return False
@@ -158,9 +157,7 @@ def falls_behind(subgroup: MetricComparison, metric: Metric | RatioMetric, overa
     margin = overall.margin
     scale = control_value if margin.is_relative else 1
     best_case = _improvement(subgroup.effect, metric, margin, scale).high
-    overall_gain = _improvement(overall.effect, metric, margin).estimate
-    is_shown = _estimate_effect(overall.pair, metric, SPAN_LEVEL).absolute.towards(metric.goal).low > 0
-    return best_case < (overall_gain if is_shown else min(overall_gain, 0))
+    return best_case < _improvement(overall.effect, metric, margin).estimate
 
 
 def shows_loss(pair: SamplePair, metric: Metric | RatioMetric) -> bool:

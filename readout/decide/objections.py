@@ -297,7 +297,7 @@ class Cause(Enum):
     )
     LAGGING_SEGMENT = CauseWording(
         "segment",
-        "The gain on {metrics} does not reach {attribute} {value} ({row:change}), where a loss is not ruled out yet.",
+        "On {metrics}, {attribute} {value} is behind the other segments ({row:change}), and a loss is not ruled out.",
         "If you exclude this segment, the result for the other segments is kept.",
     )
     RECENT = CauseWording("recent", "Worse on {metrics} in the traffic of the {value} ({row:change}).")

@@ -137,7 +137,7 @@ def test_other_units_never_make_a_subgroup_worse(place, overall, units):
     observed = observation({"candidate": {}}, units=100_000)
     result = readout(with_metric(observed, "solved", overall=samples(overall, units), **{place: subgroups}))
     assert "Worse on solved" not in said(result)
-    assert ("does not reach plan enterprise" in said(result)) == ((place, overall, units) == ("segments", 0.8, 100_000))
+    assert ("plan enterprise is behind" in said(result)) == (place == "segments" and overall == 0.8)
 
 
 @pytest.mark.slow

@@ -127,7 +127,7 @@ class _SegmentCheck:
         """Yield at most one objection per segment.
 
         Significant harm takes priority over likely harm, and harm in the whole test over harm in its last days. A
-        segment whose own data shows no loss is not called worse, but the test waits if it lacks the others' gain.
+        segment whose own data shows no loss is not called worse, but the test waits if it is behind the others.
         """
         reported = set()
         doubtful = self._doubtful_segments()
