@@ -14,6 +14,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 IN_PARALLEL := -n 4 $(BY_FILE)
 BUILD_WHEEL := $(BIN)/uv build --quiet --wheel --no-build-isolation --python $(BIN)/python
 COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-version $(PYTHON_VERSION) --generate-hashes --no-emit-index-url --no-header
+SOURCES := cli export operations pipeline readout responder signals sinks unit_metrics
 SHARED_WITH_MUTMUT := coverage pluggy pytest pyyaml rich typing-extensions
 
 # Images often set this; without compiled files each start of a command takes three times as long.
@@ -90,7 +91,9 @@ fmt: venv ## format the code and apply safe lint fixes
 	$(BIN)/ruff check --fix-only --quiet .
 	$(BIN)/ruff format .
 
-lint: venv ## ruff, mypy, import-linter
+lint: venv ## ruff, mypy, import-linter, and that metrics have one reader
+	@! grep -rlE 'rule_readings\.sql"|event_reading\(' $(SOURCES) --include '*.sql' --include '*.py' | grep -vE '/rule_(units|readings)\.sql$$' \
+		|| { echo 'these files read metrics in SQL; call counted_readings or NamedEvents.readings instead'; exit 1; }
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy

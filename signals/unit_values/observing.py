@@ -47,7 +47,6 @@ from sinks.formats.arrays import (
     Integers,
     id_lookup,
     map_lookup,
-    meet_conditions,
     to_microseconds,
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set
@@ -55,7 +54,7 @@ from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, read_checksums
 from unit_metrics.kernel.corrections import has_own_time, hash_subjects, read_marker
 from unit_metrics.kernel.duplicates import COPY_COLUMNS, hash_copies, rank_versions, read_positions
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
-from unit_metrics.kernel.event_readings import find_unreadable, read_field
+from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, truncate_unit_hashes
 from unit_metrics.kernel.outside_events import (
     checks_requests,
@@ -270,21 +269,14 @@ def _rank_latest_version_first(rows: EventArrays, events: pa.Table) -> EventArra
 
 def _read_values(metric: Metric, events: pa.Table) -> Floats:
     """Return the number that each event contributes to a metric, or `IGNORED`, or `UNREADABLE_VALUE`."""
-    numbers = read_field(metric, events["values"])
-    values = np.where(np.isnan(numbers), IGNORED, numbers)
-
-    if aggregate_traits(metric.aggregate).counts_events:
-        values = np.where(values == IGNORED, IGNORED, 1.0)
+    named = NamedEvents(events)
+    values = named.readings(metric).to_numpy(zero_copy_only=False)
+    # In a readout, an event that fails the conditions adds 0 to a count. A rule must not see a new unit in it.
+    is_ignored = np.isnan(values) | ~named.meets_conditions(metric)
+    values = np.where(is_ignored, IGNORED, values)
     if metric.field is not None and metric.missing is not None:
-        values = np.where(find_unreadable(metric, events["values"]), UNREADABLE_VALUE, values)
-
-    meets_conditions = np.ones(len(events), bool)
-    for condition in metric.where:
-        if metric.reads == "guardrail" and condition.field in GUARDRAIL_CONDITION_FIELDS:
-            meets_conditions &= DictionaryColumn.encode(events[condition.field]).where(condition.matches)
-        else:
-            meets_conditions &= meet_conditions([condition], events)
-    return np.where(meets_conditions, values, IGNORED)
+        values = np.where(named.is_unreadable(metric), UNREADABLE_VALUE, values)
+    return values
 
 
 def _has_flag(events: pa.Table) -> bool:

@@ -45,7 +45,7 @@ def comparable(readings):
 
 
 @pytest.mark.slow
-def test_readings_equal_those_of_the_views_for_any_condition(tmp_path):
+def test_readings_equal_those_of_a_signals_query_for_any_condition(tmp_path):
     metrics = {f"m{number}": fields for number, fields in enumerate(draw_metrics())}
     play = Play(tmp_path, metrics=metrics, primaryMetric="m0", guardrailMetrics=None)
     publish_events(play)
@@ -56,7 +56,9 @@ def test_readings_equal_those_of_the_views_for_any_condition(tmp_path):
 
     def compare(records):
         [(_, events)] = records.read(RecordSelection("route", OUTCOME_KINDS, COLUMNS))
-        sql = _ENVIRONMENT.get_template("lake/metrics.sql").module.readings(source, "route", None)
+        event_reading = _ENVIRONMENT.get_template("lake/rule_readings.sql").module.event_reading
+        columns = ", ".join(f"{event_reading(column, has_maps=False)} AS {column.name}" for column in source.columns)
+        sql = f"SELECT unit_id, {columns} FROM source.records"  # noqa: S608 - our own query
         in_views = records.connection.sql(sql).to_arrow_table().sort_by("unit_id")
         events = events.sort_by("unit_id")
         for column in source.columns:

@@ -54,7 +54,7 @@ class ExperimentPopulation:
     outages: Mapping[str, Sequence[TimeSpan]] = field(default_factory=dict)
     """These two fields are as in `EntryQuery`."""
     context: UnitContext = field(default_factory=UnitContext)
-    _entries: dict[tuple[int, str | None, str | None], EntrySet] = field(default_factory=dict)
+    _entries: dict[tuple[int, str | None, tuple[str, ...]], EntrySet] = field(default_factory=dict)
     _cohorts: dict[tuple[str, str, str | None], Cohort] = field(default_factory=dict)
 
     @property
@@ -97,13 +97,13 @@ class ExperimentPopulation:
             self._cohorts[candidate, scope, unit] = Cohort(self.history, self.horizon, names, units)
         return self._cohorts[candidate, scope, unit]
 
-    def units_by_variation(self, unit: str | None = None, only: str | None = None) -> dict[str, UnitSet]:
+    def units_by_variation(self, unit: str | None = None, only: tuple[str, ...] = ()) -> dict[str, UnitSet]:
         """Return the units of each variation in the compared phase; control is first."""
         since = {self.control: min(self.candidates.values(), default=0), **self.candidates}
         return {name: self.entries(time, unit, only).units(name, PHASE_SCOPE) for name, time in since.items()}
 
-    def entries(self, since: Instant, unit: str | None = None, only: str | None = None) -> EntrySet:
-        """Return the entries of the comparisons that began at `since`. `only` limits them to one unit ID."""
+    def entries(self, since: Instant, unit: str | None = None, only: tuple[str, ...] = ()) -> EntrySet:
+        """Return the entries of the comparisons that began at `since`. `only` limits them to some unit IDs."""
         if (since, unit, only) not in self._entries:
             query = EntryQuery(
                 scopes=self._scopes(since),
@@ -118,10 +118,11 @@ class ExperimentPopulation:
                 with_profiles=self.with_profiles,
                 only=only,
                 grows_until=self.grows_until,
-                with_recounts=self.with_recounts,
+                with_recounts=self.with_recounts and not only,
                 outages=self.outages,
             )
-            self._entries[since, unit, only] = EntrySet.read(self.reader, self.history, query, self.context.histories)
+            histories = None if only else self.context.histories
+            self._entries[since, unit, only] = EntrySet.read(self.reader, self.history, query, histories)
         return self._entries[since, unit, only]
 
     def traffic_of(self, candidate: str) -> Booleans:

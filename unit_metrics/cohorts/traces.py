@@ -1,24 +1,25 @@
 """Finds the traces of the units with the worst values of a metric."""
 
-from collections import ChainMap
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, NamedTuple, Self
 
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.flags import Metric, RatioMetric
+from sinks.sql_text import literal
 from unit_metrics.cohorts.cohort import UnitWeights
+from unit_metrics.cohorts.counted_readings import CountedReadings, counted_readings
 from unit_metrics.cohorts.measurement import measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.lake.metrics import group_by_source
 from unit_metrics.lake.records import LakeRecords
-from unit_metrics.lake.templates import render
 
 TRACES_PER_VARIATION: Final = 3
 
@@ -28,6 +29,24 @@ _MAX_UNITS_SEARCHED: Final = 500
 _HAS_TRACES: Final = """
     SELECT 1 FROM source.records WHERE flag_key = ? AND kind = 'exposure' AND trace_id IS NOT NULL LIMIT 1
 """
+
+_TRACED_CALLS: Final = """
+    SELECT place, {owner}, epoch_us(event_time), trace_id
+    FROM source.records AS records JOIN chosen ON chosen.unit = hash({owner}) AND chosen.variation = records.variation
+    WHERE flag_key = $flag_key AND kind = 'exposure' AND trace_id IS NOT NULL
+        AND epoch_us(event_time) - entered_at BETWEEN 0 AND $window - 1
+    QUALIFY dense_rank() OVER (PARTITION BY chosen.variation ORDER BY place) <= $units
+"""
+
+
+class _TracedCall(NamedTuple):
+    """An exposure with a trace."""
+
+    place: int
+    """The row of its unit among the worst units."""
+    unit_id: str
+    time: Instant
+    trace_id: str
 
 
 class UnitTrace(NamedTuple):
@@ -63,18 +82,38 @@ def worst_traces(population: ExperimentPopulation, candidate: str, metric: Metri
     values = measure(cohort, numerator, so_far=population.is_provisional).values
     worst_units = pa.concat_tables(side.rows for side in cohort.summarise(_find_worst, values, cohort.weights, sign))
 
-    versions = history.contracts
-    source = group_by_source({numerator.name: numerator}, versions, population.horizon.flagless_events)[-1]
-    flag_key = history.contract.flag_key
-    query = render("cohorts/traces.sql", source=source, flag_key=flag_key, sign=sign)
     reader = history.survey.reader_for(population.reader, metric.unit)
-    ids_by_part = reader.map(partial(_find_traces, flag_key, query, worst_units), "Finding traces")
-    ids = ChainMap(*ids_by_part)
+    find_calls = partial(_find_traced_calls, history.contract.flag_key, numerator, worst_units)
+    calls_by_place = defaultdict[int, list[_TracedCall]](list)
+    for call in sorted(chain(*reader.map(find_calls, "Finding traces"))):
+        calls_by_place[call.place].append(call)
 
-    units = enumerate(worst_units.to_pylist())
-    traces = [UnitTrace(unit["variation"], ids[place], unit["value"]) for place, unit in units if place in ids]
+    units = worst_units.to_pylist()
+    shown: list[list[_TracedCall]] = []
     for name in cohort.names:
-        yield from islice((trace for trace in traces if trace.variation == name), TRACES_PER_VARIATION)
+        of_variation = (calls for place, calls in calls_by_place.items() if units[place]["variation"] == name)
+        shown += islice(of_variation, TRACES_PER_VARIATION)
+    if not shown:
+        return
+
+    since = population.candidates[candidate]
+    readings = counted_readings(population, numerator, since, [calls[0].unit_id for calls in shown])
+    for calls in shown:
+        unit = units[calls[0].place]
+        time = _time_of_worst(readings[calls[0].unit_id], sign) or unit["entered_at"]
+        yield UnitTrace(unit["variation"], _trace_at(calls, time), unit["value"])
+
+
+def _time_of_worst(readings: CountedReadings, sign: int) -> Instant | None:
+    """Return the time of the worst reading, or of the last of several."""
+    is_known = ~np.isnan(readings.counted)
+    badness, times = sign * readings.counted[is_known], readings.time[is_known]
+    return int(times[badness == badness.max()].max()) if len(times) else None
+
+
+def _trace_at(calls: Sequence[_TracedCall], time: Instant) -> str:
+    """Return the trace of the last call up to a time, or else of the first call after it."""
+    return min(calls, key=lambda call: (call.time > time, abs(call.time - time), call.trace_id)).trace_id
 
 
 def _find_worst(group: UnitGroup, read_values: ReadValues, weights: UnitWeights, sign: int) -> _WorstUnits:
@@ -92,10 +131,12 @@ def _find_worst(group: UnitGroup, read_values: ReadValues, weights: UnitWeights,
     return _WorstUnits.among(pa.table(columns))
 
 
-def _find_traces(flag_key: str, query: str, units: pa.Table, records: LakeRecords) -> dict[int, str]:
-    """Return a trace ID for each of the units that has one in a part of the snapshot, by the unit's row number."""
-    if not records.connection.execute(_HAS_TRACES, [flag_key]).fetchall():
-        return {}
-    connection = records.connection_with_kernel
+def _find_traced_calls(flag_key: str, metric: Metric, units: pa.Table, records: LakeRecords) -> list[_TracedCall]:
+    """Return the traced calls of each variation's first units that have any in a part of the snapshot."""
+    connection = records.connection
+    if not connection.execute(_HAS_TRACES, [flag_key]).fetchall():
+        return []
     connection.register("chosen", units.append_column("place", pa.array(np.arange(len(units)))))
-    return dict(connection.execute(query).fetchall())
+    owner = f"source.value_of(attributes, {literal(metric.unit)})" if metric.unit else "unit_id"
+    parameters = {"flag_key": flag_key, "window": metric.window_us, "units": TRACES_PER_VARIATION}
+    return [*map(_TracedCall._make, connection.execute(_TRACED_CALLS.format(owner=owner), parameters).fetchall())]

@@ -55,8 +55,9 @@ class EntrySet:
         """Run a task for each slice of the units."""
         reader = history.survey.reader_for(reader, query.unit)
         call_counts = history.survey.calls_per_part(reader)
-        if query.only:  # a single unit fits into one task
-            reader, call_counts = reader.for_unit(query.only), [0]
+        if query.only:  # a few units fit into one task for each part
+            reader = reader.for_units(query.only)
+            call_counts = [0] * len(reader.parts)
 
         plan = EntryPlan(history, query, histories or {}, reader.flag.store)
         parts = zip(reader.parts, call_counts, strict=True)

@@ -73,7 +73,8 @@ class EntryComputer:
         checked_calls = CheckedEvents.of_calls(all_calls, longest_window)
         corrected = self.readings.correct(all_readings, longest_window)
         outside = OutsideReadings(corrected.rows, all_calls, self.readings.flagless_columns)
-        checked_readings = CheckedEvents.of_readings(outside.counted(), longest_window)
+        of_flag = outside.marked() if self.query.only else outside.counted()
+        checked_readings = CheckedEvents.of_readings(of_flag, longest_window)
         calls, readings = checked_calls.count_once(), checked_readings.count_once()
         counted = self._count(calls, readings)
         if not self.query.with_recounts:
@@ -186,6 +187,7 @@ class EntryComputer:
             self._window.maximum,
             grows_until=query.grows_until,
             with_calls=query.with_ids,
+            with_readings=bool(query.only),
             deciding=deciding,
         )
 

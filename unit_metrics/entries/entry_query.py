@@ -51,8 +51,8 @@ class EntryQuery:
     """Whether entries have the ID of their unit, all their `retries`, and the single values of all per-call metrics."""
     with_profiles: bool = False
     """Whether entries have all `attributes` and `segments` of their exposure, as `profiles` encodes them."""
-    only: str | None = None
-    """If set, only the unit with this ID is read."""
+    only: tuple[str, ...] = ()
+    """If there are any, only the units with these IDs are read. Their entries also list their counted readings."""
     grows_until: Instant = ALL_TIME.until
     """From this time on, only events within a metric's `minimumWindow` count."""
     with_recounts: bool = False

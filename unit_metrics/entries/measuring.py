@@ -17,6 +17,7 @@ from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, filter_array, is_run_start
 from unit_metrics.entries.daily_values import ACTIVE_DAYS, daily_window, list_active_days, list_cells
 from unit_metrics.entries.findings import FINDING_COLUMNS, combine_findings
+from unit_metrics.entries.outside_readings import IS_OUTSIDE
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.kernel.arrays import NEVER, Floats, list_ranges, min_by_group
 from unit_metrics.kernel.first_exposures import FirstExposures
@@ -66,12 +67,15 @@ def measure(  # noqa: PLR0913 - options of the query
     *,
     grows_until: Instant,
     with_calls: bool,
+    with_readings: bool,
     deciding: Sequence[Metric | RatioMetric],
 ) -> dict[str, Any]:
     """Return the entries' columns that are computed from readings. The readings must have no duplicates.
 
     The first source has the lake's events. `with_calls` adds the individual values of all per-call metrics, even if no
-    quantile needs them. The `deciding` metrics also get a value from the readings just before the entry, and cells.
+    quantile needs them. `with_readings` adds the columns of `CountedReadings`, and `has_outside_events`.
+
+    The `deciding` metrics also get a value from the readings just before the entry, and cells.
     """
     windows = EntryWindows(readings, entering.unit, entering.time, grows_until)
     matched = _without_mismatched(windows, _first_exposure_to_named(entering.calls, readings), longest_window)
@@ -89,12 +93,18 @@ def measure(  # noqa: PLR0913 - options of the query
         variations = entering.calls["variation"][entering.positions]
         measured[name] = combine_findings(bits, matched.events["named"], during_test, variations)
 
+    if with_readings:
+        measured["has_outside_events"] = events.count(_is_marked(readings, IS_OUTSIDE)) > 0
+
     is_compared = entering.scopes & 1 > 0
     measured[ACTIVE_DAYS] = list_active_days(entering, is_compared)
     early = _find_early(entering, windows)
     for column in (column for source in sources for column in source.columns):
         for part, values in _summarise(column, matched, with_calls=with_calls):
             measured[column.name + part] = values
+
+        if with_readings:
+            measured |= _list_readings(column, matched)
 
         metric = column.metric
         daily_windows = {daily_window(whole, metric) for whole in deciding if metric.name in _part_names(whole)}
@@ -208,6 +218,21 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
         yield "_lacking", np.divide(sum(lacking), np.maximum(read_counts, 1), dtype=np.float32)
     if column.may_report_calls:
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
+
+
+def _list_readings(column: MetricColumn, windows: EntryWindows) -> dict[str, pa.Array]:
+    """Return the lists of each entry's readings that have a value."""
+    readings = windows.events
+    counted = _counted(column, readings)
+    is_known = ~(np.isnan(readings[column.name]) & np.isnan(counted))
+    known = windows.ranges(column.metric.window, column.metric.min_event_age).among(is_known)
+    lists = {"time": readings["time"], "position": readings["position"], "value": readings[column.name]}
+    return {
+        f"{column.name}_reading_{name}": pa.ListViewArray.from_arrays(
+            known.start.astype(np.int32), known.sizes, values[is_known]
+        )
+        for name, values in (lists | {"counted": counted}).items()
+    }
 
 
 def _counted(column: MetricColumn, readings: UnitEvents) -> Floats:

@@ -19,6 +19,9 @@ from unit_metrics.lake.metrics import MetricColumn
 REQUEST_CODE: Final = "request_code"
 """The column of readings that says which request an event without a flag is about."""
 
+IS_OUTSIDE: Final = "is_outside"
+"""The column that `OutsideReadings.marked` adds."""
+
 
 @dataclass(frozen=True)
 class OutsideReadings:
@@ -38,6 +41,13 @@ class OutsideReadings:
                 values = pc.if_else(is_left_out, None, rows[column.name])
                 rows = rows.set_column(rows.column_names.index(column.name), column.name, values)
         return rows
+
+    def marked(self) -> pa.Table:
+        """Return `counted`, with a column that says in which rows a value does not count."""
+        is_outside = np.zeros(len(self.rows), bool)
+        for column in self.columns:
+            is_outside |= self._find_left_out(column, None) & is_set(self.rows[column.name].is_valid())
+        return self.counted().append_column(IS_OUTSIDE, pa.array(is_outside))
 
     def changed_units(self, presumed: EventSubject) -> Integers:
         """Return the hashes of the units in which `presumed` changes a value."""

@@ -90,20 +90,20 @@ class ReadingConverter:
 
     @cached_property
     def schema(self) -> pa.Schema:
-        """The columns of readings. `metrics.sql` explains most of them."""
+        """The columns of readings. A metric's column has what `NamedEvents.readings` gives."""
         metrics = [column for source in self.sources for column in source.columns]
         return pa.schema(
             {
                 "unit": pa.uint64(),
                 "time": pa.int64(),
-                "copy": pa.uint64(),
+                "copy": pa.uint64(),  # equal for the copies of one event
                 "position": pa.int64(),  # as in `Copies`
                 "subject": pa.int64(),  # this and the next column are as in `Versions`
                 "version": pa.int64(),
-                "checksum": pa.int32(),
+                "checksum": pa.int32(),  # orders events of the same time
                 "bytes": pa.int32(),  # equal for records with the same bytes
                 "is_dropped": pa.bool_(),  # a duplicate that the join has found, or an unmatched correction
-                "named": pa.int16(),
+                "named": pa.int16(),  # the variation that the event names
                 "is_outcome": pa.bool_(),
                 "is_unpriced": pa.bool_(),
                 **dict.fromkeys(self.findings.columns, pa.int64()),
@@ -130,29 +130,27 @@ class ReadingConverter:
 
     def read_other_sources(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
         """Yield the readings of some units from events without a flag, from warehouse tables, and from facts."""
-        has_tables = any(source.table for source in self.sources)
-        if not (records.has_files("unit_events") or has_tables or self.events_since):
-            return
-        variables = {"flag_key": self.contract.flag_key, "events_since": self.events_since, "slice": units}
-        with_findings = bool(self.findings.guardrails)
-        variables["bill_names"] = sorted(bill_names(self.contract.call_event))
-        query = render("entries/readings.sql", sources=self.sources, with_findings=with_findings, **variables)
-        for rows in records.query(query):
-            columns = dict(zip(rows.column_names, rows.columns, strict=True))
-            if with_findings:
-                columns |= self.findings.of_severe(rows, rows["severe_value"].to_numpy(zero_copy_only=False))
-            if self.flagless_columns:
-                columns[REQUEST_CODE] = _read_request_codes(rows)
-            columns |= self._read_bills(rows)
-            columns |= {
-                "version": rank_versions(rows["version"].to_numpy(zero_copy_only=False)),
-                "position": read_positions(rows),
-                "is_correctable": is_set(rows["event"].is_valid()) & ~is_set(rows["has_own_time"]),
-            }
-            yield self._convert(columns, units)
+        flag_key = self.contract.flag_key
+        has_flagless_events = records.has_files("unit_events")
+        if has_flagless_events:
+            columns = sorted({*self.selection.columns, "trace_id"} - {"variation", "checksum", "listed_calls"})
+            query = render(
+                "entries/flagless_events.sql",
+                columns=columns,
+                metrics=[column.metric for column in self.flagless_columns],
+                bill_names=sorted(bill_names(self.contract.call_event)),
+                slice=units,
+            )
+            yield from (self.convert_events(rows, units) for rows in records.query(query))
+
+        with_findings = has_flagless_events and bool(self.findings.guardrails)
+        if with_findings or self.events_since or self.sources[1:]:
+            variables = {"flag_key": flag_key, "events_since": self.events_since, "with_findings": with_findings}
+            for rows in records.query(render("entries/readings.sql", sources=self.sources, slice=units, **variables)):
+                yield self._convert_stand_ins(rows, units, with_findings=with_findings)
 
     def convert_events(self, rows: pa.RecordBatch, units: UnitSlice) -> pa.RecordBatch:
-        """Return the readings of some units among events with a flag."""
+        """Return the readings of some units among events with a flag, or among the rows of `flagless_events.sql`."""
         if not units.is_whole_part:  # converting the events of all other units would take most of the time
             rows = filter_batch(rows, units.contains(hash_ids(rows["unit_id"])))
         events = NamedEvents(rows)
@@ -161,22 +159,14 @@ class ReadingConverter:
             "position": read_positions(rows),
             "is_correctable": events.is_outcome & ~has_own_time(events.numbers),
             "checksum": _checksums(rows),
-            "bytes": rows["checksum"].fill_null(0),
             "named": rows["variation"],
-            "is_outcome": events.is_outcome,
             "is_unpriced": events.is_unpriced(),
-            **self._read_calls(events),
         }
-        if self.findings.guardrails:
-            columns |= self.findings.of_events(events)
-        if self.flagless_columns:
-            columns[REQUEST_CODE] = np.zeros(len(rows), np.int32)
-        if self.with_retries:
-            columns["retries"] = pc.count_substring_regex(rows["listed_calls"].cast(pa.string()), _RETRIED_CALL)
         for column in self.sources[0].columns:
             columns[column.name] = events.readings(column.metric)
             if column.unreadable_mark:
                 columns[f"{column.name}_unreadable"] = events.is_unreadable(column.metric)
+        columns |= self._read_flagless(rows) if "bill_values" in rows.column_names else self._read_flagged(events)
         return self._convert(columns, units)
 
     def correct(self, readings: pa.Table, within: Duration) -> CorrectedReadings:
@@ -192,11 +182,32 @@ class ReadingConverter:
         redated = find_redated(readings, corrected, self.offline)
         return CorrectedReadings(*map(self._without_offline, (_apply_corrections(readings, corrected), redated)))
 
-    def _read_bills(self, rows: pa.RecordBatch) -> dict[str, Any]:
-        """Return the `OUTCOME_COLUMNS` of rows from `readings.sql`, in which only bills name a request."""
-        kind = pc.if_else(rows["user_request_id"].is_valid(), "outcome", None)
-        events = NamedEvents(rows.append_column("kind", kind).append_column("variation", rows["named"]))
-        return self._read_calls(events)
+    def _read_flagged(self, events: NamedEvents) -> dict[str, Any]:
+        """Return the further columns of events with a flag."""
+        rows = events.rows
+        columns = {"bytes": rows["checksum"].fill_null(0), "is_outcome": events.is_outcome, **self._read_calls(events)}
+        if self.findings.guardrails:
+            columns |= self.findings.of_events(events)
+        if self.with_retries:
+            columns["retries"] = pc.count_substring_regex(rows["listed_calls"].cast(pa.string()), _RETRIED_CALL)
+        return columns
+
+    def _read_flagless(self, rows: pa.RecordBatch) -> dict[str, Any]:
+        """Return the further columns of events without a flag. Only bills among them describe a call."""
+        bills = {name: rows[name] for name in ("event", "event_id", "variation", "user_request_id")}
+        bills |= {"kind": pc.if_else(rows["bill_values"].is_valid(), "outcome", None), "values": rows["bill_values"]}
+        columns = {"bytes": rows["bytes"], **self._read_calls(NamedEvents(pa.record_batch(bills)))}
+        if self.flagless_columns:
+            columns[REQUEST_CODE] = _read_request_codes(rows)
+        return columns
+
+    def _convert_stand_ins(self, rows: pa.RecordBatch, units: UnitSlice, *, with_findings: bool) -> pa.RecordBatch:
+        """Return the readings among the rows of `readings.sql`. They have no ID, and cannot be corrected."""
+        no_text = pa.nulls(len(rows), pa.string())
+        columns = {name: rows[name] for name in rows.column_names} | dict.fromkeys(["event", "event_id"], no_text)
+        if with_findings:
+            columns |= self.findings.of_severe(rows, rows["severe_value"].to_numpy(zero_copy_only=False))
+        return self._convert(columns | {"is_correctable": np.zeros(len(rows), bool)}, units)
 
     def _read_calls(self, events: NamedEvents) -> dict[str, Any]:
         preferences = outcome_preferences(self.contract, self.contract.call_event)
@@ -207,9 +218,9 @@ class ReadingConverter:
         return readings.filter(pa.array(~is_offline)) if is_offline.any() else readings
 
     def _convert(self, columns: dict[str, Any], units: UnitSlice) -> pa.RecordBatch:
-        """Convert the columns of `readings` in `metrics.sql` to numbers, and keep the readings of some units.
+        """Convert IDs, names and times to numbers, and keep the readings of some units.
 
-        The columns of other sources' metrics are null. Duplicates stay.
+        Absent columns are null if they may be unknown, as those of other sources' metrics, or else 0. Duplicates stay.
         """
         hashes = hash_ids(columns["unit_id"])
         time = to_microseconds(columns["event_time"])
@@ -224,9 +235,13 @@ class ReadingConverter:
             "copy": hash_rows(hashes, columns["copy"].to_numpy()).view(np.uint64),
             "named": named.map_to_integers(lambda name: numbers.get(name, len(self.variations)), np.int16),
         }
-        absent = {field.name: pa.nulls(len(time), field.type) for field in self.schema if field.name not in columns}
+        absent = {field.name: _absent(field.type, len(time)) for field in self.schema if field.name not in columns}
         readings = pa.RecordBatch.from_pydict(columns | absent, self.schema)
         return filter_batch(readings, units.contains(hashes))
+
+
+def _absent(kind: pa.DataType, count: int) -> pa.Array:
+    return pa.nulls(count, kind) if kind == pa.float64() else pa.array(np.zeros(count, kind.to_pandas_dtype()))
 
 
 def _apply_corrections(readings: pa.Table, corrected: Corrected) -> pa.Table:
@@ -242,8 +257,8 @@ def _apply_corrections(readings: pa.Table, corrected: Corrected) -> pa.Table:
 
 
 def _read_request_codes(rows: pa.RecordBatch) -> Codes:
-    """Return the request codes of rows from `readings.sql`."""
-    request_ids, traces = (rows[name].fill_null(0).to_numpy().view(np.int64) for name in ("request_hash", "trace_hash"))
+    """Return the request codes of events without a flag, with the hashes that the calls of a readout have."""
+    request_ids, traces = (hash_ids(rows[name]).view(np.int64) for name in ("user_request_id", "trace_id"))
     codes = request_codes(request_keys(request_ids, traces))
     return np.where(is_set(rows["is_unassigned"]), np.int32(UNASSIGNED), codes)
 

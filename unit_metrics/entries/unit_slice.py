@@ -6,7 +6,7 @@ import numpy as np
 import pyarrow as pa
 
 from sinks.formats.arrays import Booleans
-from sinks.sql_text import literal
+from sinks.sql_text import string_list
 from unit_metrics.lake.hashing import Hashes, hash_ids
 
 
@@ -18,15 +18,15 @@ class UnitSlice(NamedTuple):
 
     remainder: int
     divisor: int
-    only: str | None = None
-    """If set, the slice has only the unit with this ID."""
+    only: tuple[str, ...] = ()
+    """If there are any, the slice has only the units with these IDs."""
     chunk_count: int = 1
     chunks: range = range(1)
     """The slice has only the units of these chunks."""
 
     @property
     def is_whole_part(self) -> bool:
-        return self.only is None and self.divisor == 1 and len(self.chunks) == self.chunk_count
+        return not self.only and self.divisor == 1 and len(self.chunks) == self.chunk_count
 
     def chunk_of(self, units: Hashes) -> Hashes:
         return np.asarray((units >> 32) * self.chunk_count >> 32, np.uint64)
@@ -37,8 +37,8 @@ class UnitSlice(NamedTuple):
         return np.uint64(first), np.uint64(end - 1)
 
     def contains(self, units: Hashes) -> Booleans:
-        if self.only is not None:
-            return np.asarray(units == hash_ids(pa.array([self.only])))
+        if self.only:
+            return np.isin(units, hash_ids(pa.array(self.only)))
         if self.is_whole_part:
             return np.ones(len(units), bool)
         chunk = self.chunk_of(units)
@@ -47,6 +47,6 @@ class UnitSlice(NamedTuple):
 
     def contains_sql(self, unit_id: str) -> str:
         """Return `contains` as a condition on an SQL expression of the unit's ID. It admits all chunks."""
-        if self.only is not None:
-            return f"{unit_id} = {literal(self.only)}"
+        if self.only:
+            return f"{unit_id} IN {string_list(self.only)}"
         return f"hash({unit_id}) % {self.divisor} = {self.remainder}" if self.divisor > 1 else "true"

@@ -124,6 +124,11 @@ def read_positions(events: pa.Table | pa.RecordBatch) -> Integers:
     return generation << _OFFSET_BITS | np.asarray(events["offset"].fill_null(0), np.int64)
 
 
+def position_of(generation: int | None, offset: int) -> int:
+    """Return `read_positions` for one record."""
+    return (1 if generation is None else generation) << _OFFSET_BITS | offset
+
+
 def rank_versions(versions: npt.NDArray[np.float64]) -> Integers:
     """Return positive integers in the order of the events' versions, and 0 for NaN, which means no version.
 

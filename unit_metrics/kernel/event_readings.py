@@ -1,4 +1,4 @@
-"""Computes what outcomes and guardrails add to a metric in a readout. `metrics.sql` has the equivalent in SQL."""
+"""Defines what outcomes and guardrails add to a metric, for readouts, views and rollback rules."""
 
 from collections.abc import Callable
 from functools import partial
@@ -80,10 +80,20 @@ class NamedEvents:
 
     def is_unreadable(self, metric: Metric) -> Booleans:
         """Return which events have an unknown value, so that the metric's `missing` does not apply to their unit."""
-        is_unreadable = self.is_read_by(metric) & _is_unreadable(metric, self.numbers, len(self.rows))
+        if is_unknown_without_field(metric):
+            is_unknown = np.isnan(_read_field(metric, self.numbers, len(self.rows)))
+        else:
+            is_unknown = ~np.isnan(self.numbers(f"{UNREADABLE_PREFIX}{metric.field}"))
+            if metric.reads_cost:
+                is_unknown |= self.numbers(COST_FIELD) < 0
+        return self.is_read_by(metric) & is_unknown & self.meets_conditions(metric)
+
+    def meets_conditions(self, metric: Metric) -> Booleans:
+        """Return which events are known to meet all of a metric's conditions."""
+        is_met = np.ones(len(self.rows), bool)
         for condition in metric.where:
-            is_unreadable &= self._check(metric, condition) == 1
-        return is_unreadable
+            is_met &= self._check(metric, condition) == 1
+        return is_met
 
     def is_unpriced(self) -> Booleans:
         """Return which events have output tokens and a cost of 0, but are neither cache hits nor declared free."""
@@ -124,24 +134,12 @@ def known_costs(costs: Floats) -> Floats:
 
 
 def read_field(metric: Metric, values: pa.ChunkedArray) -> Floats:
-    """Return `Metric.read` for a column of events' values, with NaN for None."""
+    """Return a metric's field in a column of events' values, or NaN. Only the join may use it, for facts."""
     return _read_field(metric, partial(_look_up, values), len(values))
-
-
-def find_unreadable(metric: Metric, values: pa.ChunkedArray) -> Booleans:
-    """Return `NamedEvents.is_unreadable` for a column with the values of a metric's events."""
-    return _is_unreadable(metric, partial(_look_up, values), len(values))
 
 
 def _look_up(values: pa.ChunkedArray, field: str) -> Floats:
     return np.asarray(number_lookup(values, field).fill_null(np.nan))
-
-
-def _is_unreadable(metric: Metric, numbers_of: Callable[[str], Floats], event_count: int) -> Booleans:
-    if is_unknown_without_field(metric):
-        return np.isnan(_read_field(metric, numbers_of, event_count))
-    is_unreadable = ~np.isnan(numbers_of(f"{UNREADABLE_PREFIX}{metric.field}"))
-    return is_unreadable | (numbers_of(COST_FIELD) < 0) if metric.reads_cost else is_unreadable
 
 
 def _read_field(metric: Metric, numbers_of: Callable[[str], Floats], event_count: int) -> Floats:

@@ -6,8 +6,8 @@ from typing import Final
 
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from contracts.metrics.aggregates import AggregateTraits, aggregate_traits
-from contracts.metrics.request_fields import COST_FIELD, FREE_FIELD
-from contracts.metrics.traits import doubts_free_calls, is_expected_per_request, is_unknown_without_field
+from contracts.metrics.request_fields import COST_FIELD
+from contracts.metrics.traits import is_expected_per_request, is_unknown_without_field
 from contracts.metrics.windows import MetricWindow
 from contracts.wire.markers import UNREADABLE_PREFIX
 from unit_metrics.kernel.aggregating import aggregate_sql, as_counted_sql
@@ -111,15 +111,6 @@ class MetricGroup:
     def bill_rule(self) -> str:
         """The name of the flag's `BillRule`."""
         return BillRule.of(next(filter(None, (column.metric.bills for column in self.columns)), None)).name
-
-    @property
-    def is_unpriced(self) -> str:
-        """`NamedEvents.is_unpriced` in SQL, for events without a flag; false if no metric asks for it."""
-        if not any(doubts_free_calls(column.metric) for column in self.columns):
-            return "false"
-        fields = (COST_FIELD, "outputTokens", "modelCalls", FREE_FIELD)
-        cost, tokens, calls, free = (number_sql(field, in_map) for field in fields)
-        return f"{cost} = 0 AND {tokens} > 0 AND {calls} IS DISTINCT FROM 0 AND {free} IS DISTINCT FROM 1"
 
     @property
     def window(self) -> MetricWindow:

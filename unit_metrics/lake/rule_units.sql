@@ -1,4 +1,4 @@
-{% import "lake/metrics.sql" as metrics %}
+{% import "lake/rule_readings.sql" as metrics %}
 {% macro span(microseconds) %}INTERVAL ({{ microseconds // 1000 }}) MILLISECOND{% endmacro %}
 {% set is_in_span = "event_time >= '" ~ time(question.since) ~ "' AND event_time < '" ~ time(question.until) ~ "'" %}
 WITH exposures AS (
@@ -9,7 +9,7 @@ WITH exposures AS (
   WHERE flag_key = {{ contract.flag_key | literal }} AND kind = 'exposure'
 {% for source in sources %}
 ), events_{{ loop.index }} AS (  -- events with and without a flag, deduplicated
-  {{ metrics.readings(source, contract.flag_key, none, once_within=contract.window.maximum) | trim | indent(2) }}
+  {{ metrics.readings(source, contract.flag_key, once_within=contract.window.maximum) | trim | indent(2) }}
 ), readings_{{ loop.index }} AS (  -- the events that count, with the preceding exposure
   SELECT events.* REPLACE (nullif(m0, 'NaN') AS m0), coalesce(named, exposures.variation) AS served
   FROM events_{{ loop.index }} AS events

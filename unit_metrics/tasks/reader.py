@@ -1,6 +1,6 @@
 """Divides a snapshot of one flag into parts, and runs a function or a query on each part."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -138,13 +138,17 @@ class SnapshotReader:
         """A reader of the same snapshot in a single part."""
         return replace(self, parts=[self.whole])
 
-    def for_unit(self, unit_id: str) -> Self:
-        """Return a reader of one part that has all rows of an assigned unit."""
-        owners = {manifest.partition for manifest in manifests_of_unit(self.whole.snapshot.manifests, unit_id)}
-        for part in self.parts:
-            if owners <= {manifest.partition for manifest in part.snapshot.manifests}:
-                return replace(self, parts=[part])
-        return self.undivided
+    def for_units(self, unit_ids: Collection[str]) -> Self:
+        """Return a reader of the parts that have these assigned units, with all rows of a unit in one part."""
+        partitions = [{manifest.partition for manifest in part.snapshot.manifests} for part in self.parts]
+        numbers = set()
+        for unit_id in unit_ids:
+            owners = {manifest.partition for manifest in manifests_of_unit(self.whole.snapshot.manifests, unit_id)}
+            number = next((number for number, own in enumerate(partitions) if owners <= own), None)
+            if number is None:
+                return self.undivided
+            numbers.add(number)
+        return replace(self, parts=[self.parts[number] for number in sorted(numbers)])
 
     def for_partition(self, partition: int) -> Self:
         """Return a reader that `reopen`s only a partition's files, unless its units may have had other partitions."""

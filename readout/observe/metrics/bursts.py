@@ -8,27 +8,22 @@ import numpy as np
 from contracts.durations import MINUTE
 from contracts.flags import Metric
 from contracts.times import to_datetime
-from unit_metrics.cohorts.cohort import Cohort
-from unit_metrics.cohorts.unit_sets import entry_span
-from unit_metrics.lake.metrics import MetricColumn
-from unit_metrics.lake.templates import render
-from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.cohorts.counted_readings import counted_readings
+from unit_metrics.cohorts.population import ExperimentPopulation
 
 _BURST: Final = 10 * MINUTE
 _MIN_SHARE: Final = 0.8
 
 
-def find_burst(reader: SnapshotReader, cohort: Cohort, metric: Metric, unit_id: str) -> datetime | None:
+def find_burst(population: ExperimentPopulation, candidate: str, metric: Metric, unit_id: str) -> datetime | None:
     """Return when the minutes began that have most of a unit's readings in the test; None if there are none such."""
-    entered = entry_span(cohort.units)
-    if entered is None or metric.table:
+    if metric.table:  # a row's time may stand for a whole day
         return None
-    column = MetricColumn("reading", "", metric, None, is_by_unit=True)
-    query = render("cohorts/unit_readings.sql", column=column, flag_key=cohort.history.contract.flag_key)
-    parameters = {"unit_id": unit_id, "since": entered.since}
-    rows = sorted(reader.for_unit(unit_id).query(query, parameters))
-    times = np.array([time for time, _ in rows], np.int64)
-    amounts = np.array([abs(amount) for _, amount in rows], float)
+    readings = counted_readings(population, metric, population.candidates[candidate], [unit_id]).get(unit_id)
+    if readings is None:  # its ID was deleted
+        return None
+    is_counted = np.isfinite(readings.counted) & (readings.position > 0)  # a fact has the time of its window
+    times, amounts = readings.time[is_counted], np.abs(readings.counted[is_counted])
 
     before = np.append(0, amounts.cumsum())
     in_burst = before[times.searchsorted(times + _BURST)] - before[:-1]

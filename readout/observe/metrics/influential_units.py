@@ -95,7 +95,8 @@ class InfluenceFinder:
         is_one_unit = influential.attribute is None and not influential.more
         if not is_one_unit or influential.whole != "total" or isinstance(metric, RatioMetric):
             return influential
-        return replace(influential, burst=find_burst(self.population.reader, self.cohort, metric, influential.value))
+        burst = find_burst(self.population, self.cohort.names.candidate, metric, influential.value)
+        return replace(influential, burst=burst)
 
     def _influential_groups(self, sampler: MetricSampler) -> Iterator[InfluentialUnit]:
         """Yield an attribute's large customers as one group, if they cause most of the effect.

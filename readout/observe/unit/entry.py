@@ -14,6 +14,7 @@ from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.unit_result import LeftOut
 from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.counted_readings import CountedReadings, counted_readings
 from unit_metrics.cohorts.measurement import measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, RELEASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.unit_sets import EntrySet, entry_span
@@ -51,7 +52,7 @@ class UnitEntry:
         control = contract.control or next(iter(contract.variations))
         phase = history.phase_at(time.time_ns() // 1_000)
         population = ExperimentPopulation(reader, history, phase, control, is_phase_only=attribute is None)
-        units_by_variation = population.units_by_variation(attribute, unit_id)
+        units_by_variation = population.units_by_variation(attribute, (unit_id,))
         variation = next((name for name, units in units_by_variation.items() if len(units)), None)
         return cls(population, unit_id, attribute, variation)
 
@@ -101,6 +102,12 @@ class UnitEntry:
         value = values_by_entry[entered_at]
         return UnitValue(None if np.isnan(value) else value, has_ended)
 
+    def readings(self, metric: Metric) -> CountedReadings:
+        """Return the unit's counted readings of a metric that has its kind of unit."""
+        starts = self.population.candidates
+        since = starts.get(self.variation or "", min(starts.values(), default=0))
+        return counted_readings(self.population, metric, since, [self.unit_id])[self.unit_id]
+
     def is_from_outage(self, time: datetime) -> bool:
         """Return whether a record of the unit is from an outage, or follows a call during an outage."""
         return _is_during(to_microseconds(time), self._outages)
@@ -122,7 +129,7 @@ class UnitEntry:
 
     def _entries_since(self, since: Instant) -> EntrySet:
         """Return this unit's entries in the comparisons that began at `since`."""
-        return self.population.entries(since, self.attribute, self.unit_id)
+        return self.population.entries(since, self.attribute, (self.unit_id,))
 
     def _cohorts(self, unit: str | None) -> list[Cohort]:
         """Return the cohorts that this unit's variation is part of, for a metric's kind of unit."""
@@ -156,7 +163,7 @@ class UnitEntry:
     @cached_property
     def _group(self) -> UnitGroup:
         """A group with only this unit."""
-        units = self.population.units_by_variation(self.attribute, self.unit_id)[self.variation or ""]
+        units = self.population.units_by_variation(self.attribute, (self.unit_id,))[self.variation or ""]
         [group] = units.entries.map_blocks(partial(EntryTable.group, variation=units.variation, scope=PHASE_SCOPE))
         return group
 

@@ -4,11 +4,11 @@ WITH with_flag AS (
 ),
 counted AS (
     -- A row is the copy of an event that counts, with the time at which it counts.
-    SELECT generation, topic, "offset", event_time AS counted_at, checksum AS counted_checksum, request_code
+    SELECT generation, topic, "offset", event_time AS counted_at, request_code
     FROM source.corrected('with_flag', flag_key, "values", max_gap := source.longest_window(flag_key, event))
     QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, copy, reused_at ORDER BY $copy_order)
     UNION ALL
-    SELECT generation, topic, "offset", event_time, coalesce(checksum, (hash(unit_id, copy) >> 33)::INTEGER), request_code
+    SELECT generation, topic, "offset", event_time, request_code
     FROM source.current_unit_events
     WHERE unit_id = $unit
     QUALIFY 1 = row_number() OVER (PARTITION BY copy, reused_at ORDER BY $unit_event_order)
@@ -54,7 +54,6 @@ judged AS (
     SELECT
         unit_records.* REPLACE (coalesce(counted_at, time) AS time),
         if(counted_at <> time, time, NULL) AS own_time,
-        coalesce(checksum, counted_checksum, 0) AS tiebreak,  -- as in unit_metrics/lake/metrics.sql
         counted_at IS NOT NULL AS is_counted, request_code
     FROM unit_records LEFT JOIN counted USING (generation, topic, "offset")
 )

@@ -5,11 +5,12 @@ from datetime import timedelta
 from typing import Any, Final, NamedTuple
 
 import msgspec
+import numpy as np
 
 from contracts.durations import Duration
 from contracts.flags import Metric
 from contracts.metrics.aggregates import aggregate_traits
-from contracts.times import to_datetime, to_microseconds
+from contracts.times import to_datetime
 from readout.observe.unit.entry import UnitEntry
 from readout.observe.unit.explanations import (
     CAVEATS,
@@ -24,8 +25,8 @@ from readout.observe.unit.explanations import (
 from readout.observed import metrics_by_role
 from readout.unit_result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.duplicates import position_of
 from unit_metrics.kernel.eligibility import lacks_eligible_segment, matching_exclusions
-from unit_metrics.kernel.outside_events import checks_requests
 from unit_metrics.tasks.reader import SnapshotReader
 
 Row = Mapping[str, Any]
@@ -62,11 +63,10 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: Exper
     has_outcome = entry.has("answered") or has_outcome_without_flag
     is_open = entry.entered_at + _duration(history.contract.window.minimum) > entry.known_until
     incidents = [text for mark, text in CAVEATS.items() if entry.has(mark)]
-    counted_rows = [row for row in rows if not entry.is_from_outage(row["time"])]
-    if len(counted_rows) < len(rows):
+    if any(entry.is_from_outage(row["time"]) for row in rows):
         incidents.append(OUTAGE)
     metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric)]
-    if any(_leaves_out_feedback(metric, counted_rows, entry) for metric in metrics):
+    if entry.has("has_outside_events"):
         incidents.append(OUTSIDE)
     return UnitUnderFlag(
         flag_key=flag_key,
@@ -79,7 +79,7 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: Exper
             events_since=events_since if entry.entered_at < events_since else None,
         ),
         windows=windows,
-        metrics=[_metric_of_unit(metric, entry, counted_rows) for metric in metrics],
+        metrics=[_metric_of_unit(metric, entry, rows) for metric in metrics],
         records=records,
     )
 
@@ -94,14 +94,11 @@ def as_other_units(unit_rows: UnitRows, reader: SnapshotReader, history: Experim
     for attribute in dict.fromkeys(metric.unit for metric in metrics):
         entry = UnitEntry.read(reader, history, unit, attribute)
         if entry.variation is not None and entry.is_compared:
-            counted_rows = [row for row in rows if row["fate"] == "by_unit" and not entry.is_from_outage(row["time"])]
             result = UnitUnderFlag(
                 flag_key=flag_key,
                 counts_as=entry.variation,
                 why=as_other_unit(attribute or "", entry.assigned_id, entry.entered_at),
-                metrics=[
-                    _metric_of_unit(metric, entry, counted_rows) for metric in metrics if metric.unit == attribute
-                ],
+                metrics=[_metric_of_unit(metric, entry, rows) for metric in metrics if metric.unit == attribute],
                 records=records,
             )
             results.append(result)
@@ -140,14 +137,6 @@ def _with_cause(result: UnitUnderFlag, unit_rows: UnitRows, entry: UnitEntry) ->
 def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> MetricOfUnit:
     """Return a unit's value of a metric, when it is known, and the records that it comes from."""
     value, is_known, left_out = entry.value(metric)
-    exposed_variations = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
-    # A record that names a variation to which the unit was never exposed is in no metric.
-    matching_rows = [row for row in rows if row["variation"] is None or row["variation"] in exposed_variations]
-    source_rows = [row for row in _without_outside(metric, matching_rows) if _reads(metric, row, entry)]
-    # List no records if the metric is about another kind of unit, such as this unit's customer.
-    if metric.unit != entry.attribute:
-        source_rows = []
-
     horizon = entry.population.horizon
     are_events_deleted = entry.entered_at < to_datetime(horizon.events_since)
     reads_events = metric.table is None
@@ -159,71 +148,30 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
         known=entry.entered_at + _duration(metric.window.minimum),
         is_known=is_known,
         problem=horizon.table_errors.get(metric.name),
-        records=[msgspec.convert(row, RecordOfUnit).place for row in _deciding_records(metric, source_rows)],
+        records=_source_records(metric, entry, rows),
         is_deleted=value is None and reads_events and are_events_deleted,
         measured_in=metric.measured_in,
         left_out=left_out,
     )
 
 
-def _leaves_out_feedback(metric: Metric, rows: Sequence[Row], entry: UnitEntry) -> bool:
-    read_rows = [row for row in rows if row["kind"] == "exposure" or _reads(metric, row, entry)]
-    return len(_without_outside(metric, read_rows)) < len(read_rows)
+def _source_records(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> list[str]:
+    """Return the places of the records that a value comes from: one for an aggregate such as `last`, or else all."""
+    if metric.unit != entry.attribute:  # the metric is about another kind of unit, such as this unit's customer
+        return []
+    readings = entry.readings(metric)
+    traits = aggregate_traits(metric.aggregate)
+    adds_to_value = ~np.isnan(readings.value)
+    if metric.where and not traits.reads_values:  # an event that fails the conditions has the reading 0
+        adds_to_value &= readings.value != 0
+    values, positions = readings.value[adds_to_value], readings.position[adds_to_value]
+    if (picks := traits.reduction.picks) and len(values):
+        positions = positions[[{"first": 0, "last": -1, "min": values.argmin(), "max": values.argmax()}[picks]]]
 
-
-def _without_outside(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
-    """Leave out the events without a flag that do not count for this flag; see `kernel.outside_events`."""
-    if not checks_requests(metric):
-        return [row for row in rows if metric.about == "unit" or row["request_code"] != _UNASSIGNED]
-    exposures = [row for row in rows if row["kind"] == "exposure"]
-    codes = {None, *(f"request {row['user_request_id']}" for row in exposures)}
-    codes.update(f"trace {row['trace_id']}" for row in exposures)
-    return [row for row in rows if row["request_code"] in codes]
-
-
-def _reads(metric: Metric, row: Row, entry: UnitEntry) -> bool:
-    """Return whether a metric reads a record: its event, window, field and conditions must all match."""
-    event_name = row["guardrail"] if metric.reads == "guardrail" else row["event"]
-    if not row["is_counted"] or (row["kind"], event_name) != (metric.reads, metric.event):
-        return False
-
-    length = metric.window.length(to_microseconds(entry.entered_at), entry.population.grows_until)
-    time_since_entry = row["time"] - entry.entered_at
-    is_in_window = _duration(metric.min_event_age) <= time_since_entry < _duration(length)
-    has_field = metric.read(dict(row["values"] or {})) is not None
-    return is_in_window and has_field and all(condition.holds(*_fields_of(row)) for condition in metric.where)
-
-
-def _fields_of(row: Row) -> tuple[dict[str, str], dict[str, float]]:
-    """Return the texts and the numbers of a record that a condition may name."""
-    texts = dict(row["attributes"] or {})
-    numbers = dict(row["values"] or {})
-    if row["severity"] is not None:
-        texts["severity"] = row["severity"]
-    if row["confirmed"] is not None:
-        numbers["confirmed"] = float(row["confirmed"])
-    return texts, numbers
-
-
-def _deciding_records(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
-    """Return the records that the value comes from: one for an aggregate such as `last`, and all for a sum or mean."""
-
-    def value(row: Row) -> float:
-        return metric.read(dict(row["values"] or {})) or 0.0
-
-    if len(rows) < 2:  # noqa: PLR2004
-        return rows
-    match aggregate_traits(metric.aggregate).reduction.picks:
-        case "last":
-            return [max(rows, key=lambda row: (row["time"], row["tiebreak"]))]
-        case "first":
-            return [min(rows, key=lambda row: (row["time"], row["tiebreak"]))]
-        case "max":
-            return [max(rows, key=value)]
-        case "min":
-            return [min(rows, key=value)]
-        case None:
-            return rows
+    of_kind = [row for row in rows if row["kind"] == metric.reads]
+    counted = {*positions.tolist()}
+    own_rows = (row for row in of_kind if position_of(row["generation"], row["offset"]) in counted)
+    return [msgspec.convert(row, RecordOfUnit).place for row in own_rows]
 
 
 def _duration(microseconds: Duration) -> timedelta:
