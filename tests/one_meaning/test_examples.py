@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.readout.units import read_unit_path
 from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row, said
+from tests.support.readout.units import read_unit_path
 
 pytestmark = pytest.mark.slow
 
