@@ -33,7 +33,7 @@ from runtime.settings import load
 from sinks.committing.lineage import read_lake_id
 from sinks.responder_presence import retire_responders
 from sinks.storage import open_storage
-from unit_metrics.tasks.store_directory import StoreDirectory
+from unit_metrics.cache.store_directory import StoreDirectory
 
 
 def respond(  # noqa: PLR0913 - the options of the command

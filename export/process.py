@@ -24,7 +24,7 @@ from runtime.settings import Settings
 from signals.failures import Failures
 from sinks.allocator import releasing_memory
 from sinks.committing.lineage import newest_manifests
-from unit_metrics.tasks.store_directory import StoreDirectory
+from unit_metrics.cache.store_directory import StoreDirectory
 
 log = logging.getLogger(__name__)
 

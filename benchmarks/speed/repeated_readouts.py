@@ -34,7 +34,7 @@ from runtime.settings import Settings
 from sinks.snapshot import take_snapshot
 from sinks.storage import open_storage
 from tests.support.waiting import until
-from unit_metrics.tasks.store_directory import StoreDirectory, size_of
+from unit_metrics.cache.store_directory import StoreDirectory, size_of
 
 _CALLS_PER_ACTIVE_DAY: Final = 4
 _DISK_LIMIT: Final = 5 * 2**30

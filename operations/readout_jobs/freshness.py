@@ -3,7 +3,7 @@
 A readout is a *comparison*, which reads the whole test, plus the *present*: signals, steps and the last hour. The
 responder stores a slow comparison in the lake. Readers can then *refresh* the present, instead of recomputing both.
 
-A new comparison computes only the units that have changed; see `unit_metrics.tasks.store`.
+A new comparison computes only the units that have changed; see `unit_metrics.cache.store`.
 """
 
 from collections.abc import Mapping, Sequence

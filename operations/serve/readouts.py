@@ -21,7 +21,7 @@ from runtime.settings import Settings
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 from sinks.storage.shared_reads import SharedReads
-from unit_metrics.tasks.store_directory import StoreDirectory
+from unit_metrics.cache.store_directory import StoreDirectory
 
 SLOW_READOUT_S: Final = 5.0
 """Readouts that take longer than this are refreshed less often. If one takes 20 s, the interval is 4 times as long."""

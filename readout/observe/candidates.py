@@ -55,9 +55,9 @@ from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, Experime
 from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.entries.entry_query import BILL_RECOUNTS, ID_RECOUNTS, OUTSIDE_RECOUNTS
 from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
+from unit_metrics.rows.entry_query import BILL_RECOUNTS, ID_RECOUNTS, OUTSIDE_RECOUNTS
 from unit_metrics.tasks.progress import report_each
 
 _TREND_POINTS: Final = 24

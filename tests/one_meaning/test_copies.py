@@ -80,7 +80,7 @@ def test_neither_a_filter_nor_the_size_of_the_lake_changes_which_copy_counts(wit
 
     monkeypatch.setattr("unit_metrics.views.surplus_copies.ROWS_PER_PART", 1)
     monkeypatch.setattr("unit_metrics.views.surplus_copies.ROWS_PER_PASS", 60)
-    monkeypatch.setattr("unit_metrics.entries.epoch_entries.CALLS_PER_CHUNK", 20)
+    monkeypatch.setattr("unit_metrics.views.epoch_entries.CALLS_PER_CHUNK", 20)
     assert [with_copies.ask(query.format("true", condition)) for condition in conditions] == expected
     assert with_copies.ask("SELECT unit_id, paid, failed FROM units_route ORDER BY ALL") == units
 

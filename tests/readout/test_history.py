@@ -14,8 +14,8 @@ from readout.show import metric_words, undecided_words
 from sinks.committing.contract_store import ContractStore
 from sinks.maintenance.forgetting import UnitRemover
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, said
+from unit_metrics.cache.store_directory import STORE_VARIABLE
 from unit_metrics.tasks.engine import LocalEngine
-from unit_metrics.tasks.store_directory import STORE_VARIABLE
 from unit_metrics.views import read_experiment
 from unit_metrics.views.unit_tables import value_rows
 

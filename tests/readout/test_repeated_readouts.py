@@ -24,16 +24,16 @@ from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from tests.support.readout.ramp import METRICS, nearly
 from tests.support.readout.releases import MINUTE, Play, at, metric
 from tests.support.readout.slicing import PicklingEngine
+from unit_metrics.cache.changed_units import ChangedUnits
+from unit_metrics.cache.store import ReadoutStore
+from unit_metrics.cache.store_directory import STORE_VARIABLE, StoreDirectory, list_files, size_of
 from unit_metrics.cohorts.unit_sets import EntrySet
-from unit_metrics.entries.changed_units import ChangedUnits
 from unit_metrics.entries.computing import EntryComputer
-from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.packed_columns import unpack
-from unit_metrics.entries.row_reader import RowReader
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
+from unit_metrics.rows.entry_query import EntryQuery
+from unit_metrics.rows.row_reader import RowReader
 from unit_metrics.tasks.limits import DiskBudget
-from unit_metrics.tasks.store import ReadoutStore
-from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory, list_files, size_of
 from unit_metrics.views import read_experiment
 
 pytestmark = pytest.mark.slow
@@ -309,8 +309,8 @@ HAPPENINGS = (
 def test_a_repeated_readout_equals_a_fresh_one(tmp_path, directory, monkeypatch, seed):
     monkeypatch.setattr("unit_metrics.lake.pieces.MIN_PIECE_ROWS", 100)
     monkeypatch.setattr("unit_metrics.lake.segment_rows._MAX_SMALL_BYTES", 0 if seed % 2 == 0 else 20_000)
-    monkeypatch.setattr("unit_metrics.entries.stored_rows.ROWS_PER_RUN", 150)
-    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_CHUNK", 700)
+    monkeypatch.setattr("unit_metrics.cache.stored_rows.ROWS_PER_RUN", 150)
+    monkeypatch.setattr("unit_metrics.cohorts.entry_tasks.CALLS_PER_CHUNK", 700)
     rounds = Rounds(tmp_path / "lake", directory, seed)
     rounds.traffic(3, 700)
     rounds.requests_with_a_pause()
@@ -554,7 +554,7 @@ def test_a_readout_has_as_much_scratch_space_beside_a_full_store(play, directory
 
 
 def test_the_entries_of_unchanged_chunks_are_copied_one_chunk_at_a_time(play, directory, monkeypatch):
-    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_CHUNK", 100)
+    monkeypatch.setattr("unit_metrics.cohorts.entry_tasks.CALLS_PER_CHUNK", 100)
     play.traffic(0.5, 1, 1_800)
     play.work()
     repeat(play)
@@ -646,7 +646,7 @@ def test_a_readout_from_an_older_listing_is_no_restore(play, directory, monkeypa
     directory.follow_deletions()
     files = stored_files(directory)
 
-    monkeypatch.setattr("unit_metrics.tasks.store.newest_manifests", lambda _: older)
+    monkeypatch.setattr("unit_metrics.cache.store.newest_manifests", lambda _: older)
     repeat(play)
     directory.follow_deletions()
     assert stored_files(directory) == files != []
@@ -662,6 +662,6 @@ def test_a_lake_that_cannot_be_read_empties_the_store(play, directory):
 
 def test_a_flag_without_readouts_leaves_the_store(play, directory, monkeypatch):
     repeat(play)
-    monkeypatch.setattr("unit_metrics.tasks.store_directory.MAX_IDLE_S", -1)
+    monkeypatch.setattr("unit_metrics.cache.store_directory.MAX_IDLE_S", -1)
     directory.follow_deletions()
     assert not stored_files(directory)

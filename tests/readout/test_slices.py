@@ -44,7 +44,7 @@ def test_a_disk_limit_shrinks_the_scratch_files_and_changes_no_figure(tmp_path, 
     play = PartitionedPlay(tmp_path, partitions=1)
     play.traffic(0, 3, 1_500)
     play.work()
-    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_CHUNK", 200)
+    monkeypatch.setattr("unit_metrics.cohorts.entry_tasks.CALLS_PER_CHUNK", 200)
     sizes = []
 
     @contextmanager
@@ -60,7 +60,7 @@ def test_a_disk_limit_shrinks_the_scratch_files_and_changes_no_figure(tmp_path, 
         monkeypatch.setenv("EVIDENCE_READOUT_DISK_LIMIT", str(limit))
         return to_builtins(observe(play.root, "route", at(play.now)))
 
-    monkeypatch.setattr("unit_metrics.entries.chunks.TemporaryFile", measured_file)
+    monkeypatch.setattr("unit_metrics.rows.chunks.TemporaryFile", measured_file)
     expected = read("1GB")
     largest = max(sizes)
     file_count = len(sizes)
@@ -68,7 +68,7 @@ def test_a_disk_limit_shrinks_the_scratch_files_and_changes_no_figure(tmp_path, 
     assert read(largest * 3 // 2) == expected
     assert max(sizes) < 0.75 * largest
 
-    monkeypatch.setattr("unit_metrics.entries.entry_tasks.estimate_bytes", lambda *_: 1)  # passes must start again
+    monkeypatch.setattr("unit_metrics.cohorts.entry_tasks.estimate_bytes", lambda *_: 1)  # passes must start again
     assert read(largest) == expected
     assert len(sizes) > file_count
 

@@ -6,8 +6,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from unit_metrics.entries.chunks import UnitChunks, mark_duplicates
-from unit_metrics.entries.unit_slice import UnitSlice
+from unit_metrics.rows.chunks import UnitChunks, mark_duplicates
+from unit_metrics.rows.unit_slice import UnitSlice
 
 
 def events(count, units):

@@ -19,8 +19,8 @@ from tests.support.readout.releases import MODELS, Play, metric
 from tests.support.readout.slicing import slice_finely
 from unit_metrics.cohorts.unit_sets import EntrySet
 from unit_metrics.cohorts.values import values_of
-from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.rows.entry_query import EntryQuery
 from unit_metrics.views import read_experiment
 
 pytestmark = pytest.mark.slow

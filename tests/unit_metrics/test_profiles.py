@@ -3,7 +3,7 @@
 import pyarrow as pa
 import pytest
 
-from unit_metrics.entries.profiles import (
+from unit_metrics.rows.profiles import (
     ATTRIBUTES,
     SEGMENTS,
     decode_attributes,

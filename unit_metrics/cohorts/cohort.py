@@ -14,10 +14,10 @@ from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.periods import Period, find_periods
 from unit_metrics.cohorts.unit_sets import UnitSet
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.rows.entry_query import EntryQuery
 from unit_metrics.tasks.summaries import TimeCounts, merge_all
 
 

@@ -13,9 +13,9 @@ from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.unit_sets import EntrySet, UnitSet
 from unit_metrics.cuped.context import UnitContext
-from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.history.history import ExperimentHistory, Phase
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
+from unit_metrics.rows.entry_query import EntryQuery
 from unit_metrics.tasks.reader import SnapshotReader
 
 PHASE_SCOPE: Final = "phase"

@@ -8,12 +8,12 @@ from threading import Lock
 from typing import Any, Final, NamedTuple, Self
 
 from contracts.durations import MINUTE
+from unit_metrics.cohorts.entry_tasks import EntryPlan
+from unit_metrics.cuped.unit_histories import UnitHistories
 from unit_metrics.entries.entries import EntryLayout, EntryTable, UnitGroup
-from unit_metrics.entries.entry_query import EntryQuery
-from unit_metrics.entries.entry_tasks import EntryPlan
-from unit_metrics.entries.unit_histories import UnitHistories
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import TimeSpan, enclosing_span
+from unit_metrics.rows.entry_query import EntryQuery
 from unit_metrics.tasks.engine import Closable, Engine
 from unit_metrics.tasks.reader import PartTask, SnapshotReader
 from unit_metrics.tasks.scratch import ScratchBlocks

@@ -6,8 +6,8 @@ from typing import Self
 from contracts.errors import DamagedFile
 from unit_metrics.cuped.assignments import Assignments, read_assignments, sample_other_flags
 from unit_metrics.cuped.period import end_of_history
+from unit_metrics.cuped.unit_histories import UnitHistories
 from unit_metrics.cuped.values import read_histories, span_of_history
-from unit_metrics.entries.unit_histories import UnitHistories
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import is_during
 from unit_metrics.tasks.reader import SnapshotReader

@@ -27,11 +27,7 @@ from sinks.formats.arrays import is_run_start, map_lookup, to_microseconds
 from sinks.snapshot import known_flag_keys
 from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.cuped.period import list_all_flags, read_once
-from unit_metrics.entries.chunks import CALLS_PER_CHUNK, estimate_bytes, mark_duplicates
-from unit_metrics.entries.passes import ChunkPasses
-from unit_metrics.entries.reading_rows import ReadingConverter
-from unit_metrics.entries.unit_histories import UnitHistories, UnitHistory
-from unit_metrics.entries.unit_slice import UnitSlice
+from unit_metrics.cuped.unit_histories import UnitHistories, UnitHistory
 from unit_metrics.kernel.aggregating import aggregate_groups, aggregate_sql
 from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
 from unit_metrics.kernel.event_readings import NamedEvents
@@ -41,6 +37,10 @@ from unit_metrics.lake.metrics import MetricColumn, MetricGroup
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import UNIT_EVENT_KEY
 from unit_metrics.lake.warehouse_views import relation_name
+from unit_metrics.rows.chunks import CALLS_PER_CHUNK, estimate_bytes, mark_duplicates
+from unit_metrics.rows.passes import ChunkPasses
+from unit_metrics.rows.reading_rows import ReadingConverter
+from unit_metrics.rows.unit_slice import UnitSlice
 from unit_metrics.tasks.reader import SnapshotReader
 
 _NO_CALLS: Final = pa.schema({"unit": pa.uint64()})

@@ -1,5 +1,4 @@
-"""Computes each unit's entry, with the requests and metrics in its metric windows.
+"""Computes each unit's entry, with the requests and metrics in its metric windows, from its calls and readings.
 
-Start with `entry_tasks`. A task converts the events of one slice of the units (`call_rows`, `reading_rows`), and
-`computing` makes entries of them. The resulting rows (`entries`) stay with the task.
+Start with `computing`. Nothing here reads the lake. The resulting rows (`entries`) stay with their task.
 """

@@ -1,11 +1,10 @@
 """Counts the requests, retries, fallbacks and failures in the metric window of each entry."""
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
-import pyarrow as pa
 
 from contracts.durations import DAY, SECOND, Instant
 from contracts.flags import Contract
@@ -15,6 +14,7 @@ from sinks.formats.arrays import Booleans, filter_array, is_run_start
 from unit_metrics.kernel.arrays import Floats, hash_rows
 from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,
+    OUTCOME_COLUMNS,
     CallOutcomes,
     OutcomePreference,
     UnitOutcomes,
@@ -30,14 +30,6 @@ from unit_metrics.kernel.ranges import EntryWindows, EventRanges, UnitEvents, fi
 from unit_metrics.kernel.requests import Requests, find_helpers
 from unit_metrics.kernel.steps import Steps
 from unit_metrics.lake.metrics import MAX_COUNT
-
-OUTCOME_COLUMNS: Final = {
-    **dict.fromkeys(["call_id", "request_key"], pa.int64()),
-    **dict.fromkeys(["is_from_client", "is_cached", "is_hedged"], pa.bool_()),
-    **dict.fromkeys(["preference", "faults", "bill_rule"], pa.int8()),
-    **dict.fromkeys(["latency", "cost", "tokens"], pa.float64()),
-}
-"""The columns that readings have for `CallOutcomes`."""
 
 
 class CallRoles:

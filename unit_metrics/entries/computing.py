@@ -17,7 +17,6 @@ import pyarrow as pa
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Integers
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
-from unit_metrics.entries.chunks import has_unit, mark_duplicates, with_columns
 from unit_metrics.entries.doubted_ids import (
     CheckedEvents,
     CheckedRequests,
@@ -25,17 +24,18 @@ from unit_metrics.entries.doubted_ids import (
     recount_rows,
     with_updates,
 )
-from unit_metrics.entries.entry_query import BILL_RECOUNTS, OUTSIDE_RECOUNTS, EntryQuery
 from unit_metrics.entries.measuring import combine_steps, measure
-from unit_metrics.entries.outside_readings import OutsideReadings
-from unit_metrics.entries.reading_rows import ReadingConverter
-from unit_metrics.entries.updates import select_updates
 from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.calls import CallMark
 from unit_metrics.kernel.first_exposures import FirstExposures, count_members
 from unit_metrics.kernel.outages import OutageIntervals
 from unit_metrics.kernel.ranges import sort_by_unit
 from unit_metrics.kernel.spans import TimeSpan, is_during
+from unit_metrics.rows.chunks import has_unit, mark_duplicates, with_columns
+from unit_metrics.rows.entry_query import BILL_RECOUNTS, OUTSIDE_RECOUNTS, EntryQuery
+from unit_metrics.rows.outside_readings import OutsideReadings
+from unit_metrics.rows.reading_rows import ReadingConverter
+from unit_metrics.rows.updates import select_updates
 
 _SPANS: Final = pa.list_(pa.list_(pa.int64()))
 

@@ -21,9 +21,6 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.entries.call_counts import as_attempts, as_outcomes
-from unit_metrics.entries.chunks import as_copies, has_unit, mark_duplicates, with_columns
-from unit_metrics.entries.entry_query import ID_RECOUNTS
-from unit_metrics.entries.reading_rows import UNMATCHED
 from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import OutcomePreference
 from unit_metrics.kernel.calls import IS_REQUEST_ID, CallMark, Codes
@@ -32,6 +29,9 @@ from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, first_rows
 from unit_metrics.kernel.request_ids import IdForm, RequestDoubts, find_reused
+from unit_metrics.rows.chunks import as_copies, has_unit, mark_duplicates, with_columns
+from unit_metrics.rows.entry_query import ID_RECOUNTS
+from unit_metrics.rows.reading_rows import UNMATCHED
 
 IdField = Literal["eventId", "userRequestId", "traceId", "version", "moved"]
 ID_FIELDS: Final[Sequence[IdField]] = get_args(IdField)

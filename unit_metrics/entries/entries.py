@@ -14,9 +14,9 @@ import pyarrow as pa
 
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, Rows
-from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.packed_columns import PackedColumn, count_rows, pack, unpack
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.rows.entry_query import EntryQuery
 
 ENTRIES_PER_BLOCK: Final = 200_000
 """A block of this size takes about 15 MB. Smaller blocks take longer to summarise."""

@@ -16,20 +16,18 @@ from contracts.metrics.traits import doubts_free_calls, may_ignore_zeros, reads_
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, filter_array, is_run_start
 from unit_metrics.entries.daily_values import ACTIVE_DAYS, daily_window, list_active_days, list_cells
-from unit_metrics.entries.findings import FINDING_COLUMNS, combine_findings
-from unit_metrics.entries.outside_readings import IS_OUTSIDE
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.kernel.arrays import NEVER, Floats, list_ranges, min_by_group
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.ranges import EntryWindows, EventRanges, UnitEvents
 from unit_metrics.kernel.steps import Steps
 from unit_metrics.lake.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
+from unit_metrics.rows.findings import FINDING_COLUMNS, combine_findings
+from unit_metrics.rows.outside_readings import IS_OUTSIDE
+from unit_metrics.rows.reading_rows import UNNAMED
 
 ONLY_UNREADABLE: Final = -np.inf
 """The total of a unit whose values could not be read. The metric's `missing` does not apply to such a unit."""
-
-UNNAMED: Final = -1
-"""The variation of a reading without a flag."""
 
 _BY_REQUEST: Final = "_by_request"
 

@@ -14,6 +14,7 @@ from contracts.events import ANONYMOUS_UNIT_PREFIX
 from contracts.flags import Contract
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
+from unit_metrics.cache.store import key_of
 from unit_metrics.history.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
 from unit_metrics.history.checks import CHECK_COLUMNS, CheckCounts, count_checks, count_flagless_checks
 from unit_metrics.history.time_steps import StepCounts
@@ -23,7 +24,6 @@ from unit_metrics.lake.metrics import EventName
 from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
-from unit_metrics.tasks.store import key_of
 from unit_metrics.tasks.summaries import Extent, merge_all
 
 _FLAGLESS_EVENTS: Final = f"""

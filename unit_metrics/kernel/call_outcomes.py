@@ -45,6 +45,14 @@ from unit_metrics.kernel.duplicates import HashTexts, find_repeated
 from unit_metrics.kernel.event_readings import NamedEvents, known_costs
 from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT, EventRows
 
+OUTCOME_COLUMNS: Final = {
+    **dict.fromkeys(["call_id", "request_key"], pa.int64()),
+    **dict.fromkeys(["is_from_client", "is_cached", "is_hedged"], pa.bool_()),
+    **dict.fromkeys(["preference", "faults", "bill_rule"], pa.int8()),
+    **dict.fromkeys(["latency", "cost", "tokens"], pa.float64()),
+}
+"""The columns that readings have for `CallOutcomes`."""
+
 ANSWER_FAULTS: Final = {fault: 1 << position for position, fault in enumerate(FAULT_FIELDS)}
 """The boolean fields that make an answer unusable, each with its bit in a column `faults`."""
 REPORTS_FAULTS: Final = 1 << len(FAULT_FIELDS)

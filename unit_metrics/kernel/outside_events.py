@@ -1,4 +1,4 @@
-"""Says which events without a flag count for a flag. `counts_for_flag` in `rule_readings.sql` has the equivalent in SQL.
+"""Says which events without a flag count for a flag. `counts_for_flag` in `rule_readings.sql` says it in SQL.
 
 An event is *outside* a flag if it has the clients' mark for the feedback of a run without an assignment, or if it names
 a request that none of the flag's exposures of its unit names. It names its request by `userRequestId`, or else by

@@ -5,8 +5,6 @@ merges. Rows that later tasks need again stay in a `scratch` file, on the machin
 Questions depend on earlier answers: a unit's weight depends on when all units arrived. Small lakes and Dask clusters
 take the same path, so a new statistic must be a summary that can be merged.
 
-A command that repeats a readout keeps converted rows and entries in its `store`.
-
 Workers keep writing meanwhile, and may replace the files of the snapshot. A task that misses a file takes the newest
 files of its partitions, and leaves out the records after the snapshot's offsets. So all tasks see the same records.
 """

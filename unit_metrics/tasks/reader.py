@@ -20,13 +20,13 @@ from sinks.snapshot import (
 )
 from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
+from unit_metrics.cache.store import ReadoutStore
 from unit_metrics.lake.connection import LakeSource, translated_errors
 from unit_metrics.lake.records import LakeRecords, RecordIndex
 from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress, report_each
 from unit_metrics.tasks.same_files import TableFiles, check_table_files, explain_other_lake, list_table_files
-from unit_metrics.tasks.store import ReadoutStore
 
 ROWS_PER_PART: Final = 1_500_000
 """Partitions are combined until they have this many rows, because opening a part takes as long as 100,000 rows."""

@@ -27,6 +27,7 @@ from sinks.snapshot import (
 )
 from sinks.storage import Storage, location_of, open_storage
 from sinks.time_selection import TimeSelection
+from unit_metrics.cache.store import open_store
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.selection import open_experiment
 from unit_metrics.kernel.arrays import NEVER
@@ -36,7 +37,6 @@ from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
-from unit_metrics.tasks.store import open_store
 from unit_metrics.views.comparison import create_comparison_views
 from unit_metrics.views.surplus_copies import create_surplus_copies
 from unit_metrics.views.units import create_unit_views

@@ -22,11 +22,11 @@ from unit_metrics.cohorts.measurement import measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import EntryTable, UnitGroup
-from unit_metrics.entries.profiles import ATTRIBUTES, SEGMENTS, decode_attributes, decode_segments
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.selection import open_experiment
 from unit_metrics.lake.flag_views import added_columns, metric_columns, view_name
 from unit_metrics.lake.lazy import dataset_by_experiment
+from unit_metrics.rows.profiles import ATTRIBUTES, SEGMENTS, decode_attributes, decode_segments
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.progress import Progress
 from unit_metrics.tasks.reader import LakePart, SnapshotReader

@@ -19,8 +19,8 @@ from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.unit_sets import UnitSet
 from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import EntryTable, UnitGroup
-from unit_metrics.entries.profiles import decode_attributes, decode_segments
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.rows.profiles import decode_attributes, decode_segments
 from unit_metrics.views.comparison import DETAILS, PROFILE
 
 _ENTRY: Final = {"unit_id": pa.string(), "variation": pa.string(), "entered_at": TIMESTAMP}

@@ -1,6 +1,6 @@
 """The view `units_<flag key>`: units by epoch, and their metrics as they are defined today.
 
-`unit_metrics.entries.epoch_entries` computes the entries, with only the metrics that a query reads.
+`unit_metrics.views.epoch_entries` computes the entries, with only the metrics that a query reads.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -19,10 +19,6 @@ from contracts.flags import Contract, Metric
 from contracts.wire.columns import TIMESTAMP
 from sinks.formats.arrays import DictionaryColumn
 from sinks.time_selection import TimeSelection
-from unit_metrics.entries.epoch_entries import EpochTask
-from unit_metrics.entries.epoch_rows import EpochConverter, spans_of_tests
-from unit_metrics.entries.profiles import decode_attributes
-from unit_metrics.entries.reading_rows import ReadingConverter
 from unit_metrics.history.stored_fields import find_stored_since
 from unit_metrics.history.traffic import TrafficQuery
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -30,9 +26,13 @@ from unit_metrics.lake.connection import connect_to_snapshot
 from unit_metrics.lake.flag_views import metric_columns, view_name
 from unit_metrics.lake.lazy import dataset_by_experiment
 from unit_metrics.lake.metrics import EventName, MetricColumn, MetricGroup, group_by_source, is_stored_in_facts
+from unit_metrics.rows.epoch_rows import EpochConverter, spans_of_tests
+from unit_metrics.rows.profiles import decode_attributes
+from unit_metrics.rows.reading_rows import ReadingConverter
 from unit_metrics.tasks.engine import LocalEngine
 from unit_metrics.tasks.progress import Progress, report_each
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
+from unit_metrics.views.epoch_entries import EpochTask
 
 _FIRST_COLUMNS: Final = {
     "epoch": pa.int64(),

@@ -30,8 +30,8 @@ from operations.readout_jobs.isolation.usage import memory_of, temporary_files_o
 from sinks.storage.file_cache import sharing_environment
 from sinks.storage.shared_reads import current_scope
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
+from unit_metrics.cache.store_directory import STORE_VARIABLE, StoreDirectory
 from unit_metrics.tasks.limits import CONTAINER, DISK_LIMIT_VARIABLE, memory_left_in
-from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory
 from unit_metrics.tasks.supervision import SUPERVISION_VARIABLE, Supervision
 
 log = logging.getLogger(__name__)

@@ -12,8 +12,8 @@ from readout.observed import SamplePair, SevereFindings
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.entries.findings import FindingBits
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.rows.findings import FindingBits
 
 
 def sample_findings(cohort: Cohort) -> Iterator[SevereFindings]:

@@ -12,8 +12,8 @@ from readout.observe.metrics.variance_reduction import differed_before
 from readout.observed import SamplePair, UnusedHistory
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from unit_metrics.cohorts.values import GroupValues, ReadValues
+from unit_metrics.cuped.unit_histories import UnitHistories
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.entries.unit_histories import UnitHistories
 from unit_metrics.tasks.distribution import WeightedDistribution
 
 _ORDINARY_SHARE: Final = 0.99

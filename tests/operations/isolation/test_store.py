@@ -25,7 +25,7 @@ from sinks.storage.temporary import process_directory
 from tests.support.readout.ramp import nearly
 from tests.support.readout.releases import Play, at
 from tests.support.waiting import until
-from unit_metrics.tasks.store_directory import STORE_VARIABLE, StoreDirectory, list_files, size_of
+from unit_metrics.cache.store_directory import STORE_VARIABLE, StoreDirectory, list_files, size_of
 
 pytestmark = pytest.mark.slow
 
@@ -76,7 +76,7 @@ def test_the_responder_and_the_server_use_the_same_files_in_each_new_child(play)
 
 
 def test_a_forgotten_unit_leaves_the_store_of_an_export_that_reads_nothing(play, tmp_path, monkeypatch):
-    monkeypatch.setattr("unit_metrics.tasks.store_directory.CHECK_INTERVAL_S", 0.1)
+    monkeypatch.setattr("unit_metrics.cache.store_directory.CHECK_INTERVAL_S", 0.1)
     monkeypatch.setattr("export.process.POLL_INTERVAL", 3_600_000_000)
     settings = Settings(lake=str(play.root))
     export = TableExport(settings, str(tmp_path / "tables"), "parquet", Clock())

@@ -15,8 +15,8 @@ def slice_finely(monkeypatch, calls_per_slice=1_500):
     monkeypatch.setattr("unit_metrics.lake.records.SMALL_FILE_ROWS", calls_per_slice // 50)
     monkeypatch.setattr("unit_metrics.lake.records.MAX_SMALL_FILES", 1)
     monkeypatch.setattr("unit_metrics.tasks.scratch._MAX_BYTES_IN_MEMORY", 0)
-    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_SLICE", calls_per_slice)
-    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_CHUNK", calls_per_slice // 5)
+    monkeypatch.setattr("unit_metrics.cohorts.entry_tasks.CALLS_PER_SLICE", calls_per_slice)
+    monkeypatch.setattr("unit_metrics.cohorts.entry_tasks.CALLS_PER_CHUNK", calls_per_slice // 5)
     monkeypatch.setattr("unit_metrics.entries.entries.ENTRIES_PER_BLOCK", calls_per_slice // 5)
 
 

@@ -9,7 +9,7 @@ from contracts.errors import FilesReplaced, StorageUnavailable, UnreadableTable
 from sinks.snapshot import take_snapshot
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at
 from tests.support.readout.slicing import slice_finely
-from unit_metrics.entries.entry_tasks import EntryTask
+from unit_metrics.cohorts.entry_tasks import EntryTask
 from unit_metrics.tasks.same_files import explain_other_lake
 
 

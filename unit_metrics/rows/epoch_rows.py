@@ -15,8 +15,6 @@ import pyarrow as pa
 
 from contracts.flags import ROUTE_COLUMNS, Contract
 from sinks.formats.arrays import DictionaryColumn, id_lookup, map_lookup, to_microseconds
-from unit_metrics.entries.call_rows import bits_of_names
-from unit_metrics.entries.profiles import encode_attributes
 from unit_metrics.kernel.arrays import NEVER, hash_rows
 from unit_metrics.kernel.calls import (
     ATTEMPT_COLUMNS,
@@ -30,6 +28,8 @@ from unit_metrics.kernel.eligibility import find_excluded, find_excluded_units, 
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.lake.hashing import hash_ids
 from unit_metrics.lake.metrics import MetricColumn
+from unit_metrics.rows.call_rows import bits_of_names
+from unit_metrics.rows.profiles import encode_attributes
 
 _SHARED: Final = {"unit_id", "variation", "contract_version", "attributes", "partition"}
 EXPOSURE_COLUMNS: Final = _SHARED | ATTEMPT_COLUMNS | {"event_time", "copy", "segments", "assignment_unit"}

@@ -4,7 +4,7 @@ It is only a cache. A file's name is a hash of all that its content was computed
 readouts share the directory without locks. A file appears atomically and has a checksum. One that is missing or
 damaged is computed again.
 
-The command owns the directory; see `unit_metrics.tasks.store_directory`. Its child processes fill it.
+The command owns the directory; see `unit_metrics.cache.store_directory`. Its child processes fill it.
 """
 
 import os
@@ -29,9 +29,7 @@ from pydantic import BaseModel
 
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
-from unit_metrics.tasks.limits import read_disk_limit, store_capacity
-from unit_metrics.tasks.scratch import StoredBlock, append_array
-from unit_metrics.tasks.store_directory import (
+from unit_metrics.cache.store_directory import (
     CHECKPOINTS_FILE,
     STORE_VARIABLE,
     encode_checkpoints,
@@ -39,6 +37,8 @@ from unit_metrics.tasks.store_directory import (
     name_deletions,
     size_of,
 )
+from unit_metrics.tasks.limits import read_disk_limit, store_capacity
+from unit_metrics.tasks.scratch import StoredBlock, append_array
 
 _NUMBER_BYTES: Final = 8
 

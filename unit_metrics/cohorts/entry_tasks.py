@@ -15,27 +15,27 @@ import pyarrow as pa
 
 from contracts.metrics.windows import MetricWindow
 from sinks.committing.manifest import merge_ranges
-from unit_metrics.entries.call_rows import CallConverter
-from unit_metrics.entries.changed_units import ChangedUnits, without_times
-from unit_metrics.entries.chunks import CALLS_PER_CHUNK, estimate_bytes
+from unit_metrics.cache.changed_units import ChangedUnits, without_times
+from unit_metrics.cache.store import ReadoutStore, StoreUnusable
+from unit_metrics.cache.stored_rows import StoredPart
+from unit_metrics.cuped.unit_histories import UnitHistories, with_histories
 from unit_metrics.entries.computing import EntryComputer
 from unit_metrics.entries.doubted_ids import find_reused_ids, with_reused_ids
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
-from unit_metrics.entries.entry_query import EntryQuery
-from unit_metrics.entries.findings import FindingBits
-from unit_metrics.entries.passes import ChunkPasses
-from unit_metrics.entries.reading_rows import ReadingConverter
-from unit_metrics.entries.routes import CallClassifier
-from unit_metrics.entries.row_reader import RowReader
-from unit_metrics.entries.stored_rows import StoredPart
-from unit_metrics.entries.unit_histories import UnitHistories, with_histories
-from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.metrics import MetricGroup, group_by_source
 from unit_metrics.lake.records import LakeRecords
+from unit_metrics.rows.call_rows import CallConverter
+from unit_metrics.rows.chunks import CALLS_PER_CHUNK, estimate_bytes
+from unit_metrics.rows.entry_query import EntryQuery
+from unit_metrics.rows.findings import FindingBits
+from unit_metrics.rows.passes import ChunkPasses
+from unit_metrics.rows.reading_rows import ReadingConverter
+from unit_metrics.rows.routes import CallClassifier
+from unit_metrics.rows.row_reader import RowReader
+from unit_metrics.rows.unit_slice import UnitSlice
 from unit_metrics.tasks.scratch import ScratchBlocks
-from unit_metrics.tasks.store import ReadoutStore, StoreUnusable
 
 CALLS_PER_SLICE: Final = 20_000_000
 """The events of this many calls take up to 4 GB in the scratch file of a running task."""

@@ -17,19 +17,19 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Integers
 from unit_metrics.entries.call_counts import as_attempts, find_steps
-from unit_metrics.entries.chunks import CALLS_PER_CHUNK, as_dropped, estimate_bytes, mark_duplicates
 from unit_metrics.entries.doubted_ids import CheckedEvents
-from unit_metrics.entries.epoch_rows import CALL_MARKS, EXPOSURE_COLUMNS, EpochConverter
-from unit_metrics.entries.measuring import UNNAMED, combine_steps, measure_means
-from unit_metrics.entries.outside_readings import OutsideReadings
-from unit_metrics.entries.passes import ChunkPasses
-from unit_metrics.entries.reading_rows import ReadingConverter
-from unit_metrics.entries.unit_slice import UnitSlice
+from unit_metrics.entries.measuring import combine_steps, measure_means
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, sort_by_unit
 from unit_metrics.lake.batches import combine_batches, filter_batch
 from unit_metrics.lake.record_selection import RecordSelection
 from unit_metrics.lake.records import LakeRecords
+from unit_metrics.rows.chunks import CALLS_PER_CHUNK, as_dropped, estimate_bytes, mark_duplicates
+from unit_metrics.rows.epoch_rows import CALL_MARKS, EXPOSURE_COLUMNS, EpochConverter
+from unit_metrics.rows.outside_readings import OutsideReadings
+from unit_metrics.rows.passes import ChunkPasses
+from unit_metrics.rows.reading_rows import UNNAMED, ReadingConverter
+from unit_metrics.rows.unit_slice import UnitSlice
 
 
 @dataclass(frozen=True)

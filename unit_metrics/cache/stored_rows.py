@@ -11,14 +11,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from sinks.formats.arrays import Booleans, Integers, expand_ranges
-from unit_metrics.entries.row_reader import RowReader
+from unit_metrics.cache.store import ReadoutStore, StoreUnusable, key_of, scratch_directory
+from unit_metrics.cache.store_directory import ROWS_SUFFIX, size_of
 from unit_metrics.kernel.arrays import hash_rows, is_set
 from unit_metrics.lake.hashing import Hashes, hash_ids
 from unit_metrics.lake.pieces import RecordPiece
 from unit_metrics.lake.record_selection import ROW_NUMBER
+from unit_metrics.rows.row_reader import RowReader
 from unit_metrics.tasks.limits import DISK
-from unit_metrics.tasks.store import ReadoutStore, StoreUnusable, key_of, scratch_directory
-from unit_metrics.tasks.store_directory import ROWS_SUFFIX, size_of
 
 ROWS_PER_RUN: Final = 400_000
 """A run is sorted in memory, where it takes about 100 MB."""

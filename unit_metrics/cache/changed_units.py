@@ -15,16 +15,16 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from sinks.formats.arrays import Booleans, Integers, expand_ranges, is_run_start
-from unit_metrics.entries.chunks import CALLS_PER_CHUNK, has_unit, with_columns
+from unit_metrics.cache.store import ReadoutStore, StoreUnusable, key_of
+from unit_metrics.cache.stored_rows import StoredPart
 from unit_metrics.entries.computing import EntryComputer
 from unit_metrics.entries.doubted_ids import find_reused_ids, with_reused_ids
-from unit_metrics.entries.entry_query import EntryQuery
-from unit_metrics.entries.stored_rows import StoredPart
-from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.spans import ALL_TIME, is_during
 from unit_metrics.lake.hashing import Hashes
-from unit_metrics.tasks.store import ReadoutStore, StoreUnusable, key_of
+from unit_metrics.rows.chunks import CALLS_PER_CHUNK, has_unit, with_columns
+from unit_metrics.rows.entry_query import EntryQuery
+from unit_metrics.rows.unit_slice import UnitSlice
 
 MAX_PENDING_UNITS: Final = 500_000
 """The digests of this many units take 16 MB while their chunks wait for the kernel."""

@@ -19,10 +19,10 @@ import pyarrow.compute as pc
 from contracts.durations import Duration
 from sinks.formats.arrays import Booleans, Integers, filter_array
 from sinks.formats.parquet import BUFFER_BYTES
-from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.kernel.arrays import is_set
 from unit_metrics.kernel.duplicates import Copies
 from unit_metrics.kernel.event_rows import ANY_VARIATION
+from unit_metrics.rows.unit_slice import UnitSlice
 
 CALLS_PER_CHUNK: Final = 150_000
 """Larger chunks do not fit into the CPU cache, and smaller chunks are no faster."""

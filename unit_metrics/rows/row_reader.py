@@ -5,14 +5,14 @@ from collections.abc import Iterator
 import pyarrow as pa
 
 from contracts.errors import StorageUnavailable
-from unit_metrics.entries.call_rows import CallConverter
-from unit_metrics.entries.chunks import as_dropped
-from unit_metrics.entries.reading_rows import ReadingConverter
-from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.lake.pieces import PieceEvents, RecordPiece
 from unit_metrics.lake.record_selection import ROW_NUMBER
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.warehouse_views import errors_by_metric
+from unit_metrics.rows.call_rows import CallConverter
+from unit_metrics.rows.chunks import as_dropped
+from unit_metrics.rows.reading_rows import ReadingConverter
+from unit_metrics.rows.unit_slice import UnitSlice
 
 
 class RowReader:

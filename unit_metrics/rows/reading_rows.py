@@ -14,16 +14,9 @@ from contracts.flags import Contract
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
-from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
-from unit_metrics.entries.chunks import with_columns
-from unit_metrics.entries.findings import FindingBits
-from unit_metrics.entries.measuring import UNNAMED
-from unit_metrics.entries.outside_readings import REQUEST_CODE
-from unit_metrics.entries.unit_slice import UnitSlice
-from unit_metrics.entries.updates import find_redated
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.bills import BillRule, bill_names
-from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
+from unit_metrics.kernel.call_outcomes import OUTCOME_COLUMNS, outcome_preferences, read_outcome_columns
 from unit_metrics.kernel.calls import Codes, request_keys
 from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import rank_versions, read_positions
@@ -36,6 +29,14 @@ from unit_metrics.lake.metrics import MetricColumn, MetricGroup
 from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
+from unit_metrics.rows.chunks import with_columns
+from unit_metrics.rows.findings import FindingBits
+from unit_metrics.rows.outside_readings import REQUEST_CODE
+from unit_metrics.rows.unit_slice import UnitSlice
+from unit_metrics.rows.updates import find_redated
+
+UNNAMED: Final = -1
+"""The variation of a reading without a flag."""
 
 UNMATCHED: Final = -1
 """The `version` of a correction whose original is uncertain."""
@@ -135,7 +136,7 @@ class ReadingConverter:
         if has_flagless_events:
             columns = sorted({*self.selection.columns, "trace_id"} - {"variation", "checksum", "listed_calls"})
             query = render(
-                "entries/flagless_events.sql",
+                "rows/flagless_events.sql",
                 columns=columns,
                 metrics=[column.metric for column in self.flagless_columns],
                 bill_names=sorted(bill_names(self.contract.call_event)),
@@ -146,7 +147,7 @@ class ReadingConverter:
         with_findings = has_flagless_events and bool(self.findings.guardrails)
         if with_findings or self.events_since or self.sources[1:]:
             variables = {"flag_key": flag_key, "events_since": self.events_since, "with_findings": with_findings}
-            for rows in records.query(render("entries/readings.sql", sources=self.sources, slice=units, **variables)):
+            for rows in records.query(render("rows/readings.sql", sources=self.sources, slice=units, **variables)):
                 yield self._convert_stand_ins(rows, units, with_findings=with_findings)
 
     def convert_events(self, rows: pa.RecordBatch, units: UnitSlice) -> pa.RecordBatch:

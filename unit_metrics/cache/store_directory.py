@@ -1,4 +1,4 @@
-"""The directory of the store, as the long-running command that owns it sees it; see `unit_metrics.tasks.store`.
+"""The directory of the store, as the long-running command that owns it sees it; see `unit_metrics.cache.store`.
 
 It has a folder for each state of the lake's deletions, and in that a folder for each flag. So a readout that began
 before `evidence forget` cannot leave rows among those of later readouts.

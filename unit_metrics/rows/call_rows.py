@@ -14,10 +14,6 @@ import pyarrow.compute as pc
 from contracts.durations import Instant
 from contracts.flags import Contract
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, id_lookup, map_lookup, to_microseconds
-from unit_metrics.entries.entry_query import EntryQuery
-from unit_metrics.entries.profiles import encode_attributes, encode_segments
-from unit_metrics.entries.routes import CallClassifier
-from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.call_reports import REPORT_COLUMNS, encode_reports
 from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.calls import NO_KEY, CallMark, request_keys
@@ -29,6 +25,10 @@ from unit_metrics.lake.hashing import Hashes, hash_ids
 from unit_metrics.lake.record_selection import RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
+from unit_metrics.rows.entry_query import EntryQuery
+from unit_metrics.rows.profiles import encode_attributes, encode_segments
+from unit_metrics.rows.routes import CallClassifier
+from unit_metrics.rows.unit_slice import UnitSlice
 
 
 class _Owners(NamedTuple):
@@ -108,14 +108,14 @@ class CallConverter:
     def read_facts(self, records: LakeRecords) -> Iterator[pa.RecordBatch]:
         """Yield the exposures that only facts describe."""
         if self.events_since or self.has_old_events:
-            yield from records.query(render("entries/fact_exposures.sql", **self._template_variables))
+            yield from records.query(render("rows/fact_exposures.sql", **self._template_variables))
 
     def for_slice(self, records: LakeRecords, units: UnitSlice) -> Callable[[pa.RecordBatch], pa.RecordBatch]:
         """Return a function that converts exposures to the calls of some units. Duplicates stay."""
         if self.query.unit is None:
             return partial(self._convert_in_slice, units, itemgetter("unit_id"))
 
-        sql = render("entries/first_owners.sql", attribute=self.query.unit, slice=units, **self._template_variables)
+        sql = render("rows/first_owners.sql", attribute=self.query.unit, slice=units, **self._template_variables)
         rows = records.connection.sql(sql).to_arrow_table()
         owners = _Owners(self.query.unit, rows["unit"].to_numpy(), rows["first_owner"].combine_chunks())
         return partial(self._convert_in_slice, units, owners.of_exposures)

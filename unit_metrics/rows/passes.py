@@ -10,8 +10,8 @@ from dataclasses import dataclass
 
 import pyarrow as pa
 
-from unit_metrics.entries.chunks import UnitChunks
-from unit_metrics.entries.unit_slice import UnitSlice
+from unit_metrics.rows.chunks import UnitChunks
+from unit_metrics.rows.unit_slice import UnitSlice
 from unit_metrics.tasks.limits import DISK, DiskReservation
 
 

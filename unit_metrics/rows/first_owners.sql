@@ -5,7 +5,7 @@ WITH exposures AS (
     WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure'
         AND dated_at >= make_timestamptz({{ events_since }}) AND assignment_unit IS NOT NULL
     UNION ALL
-    SELECT unit_id, event_time, attributes FROM ({% include "entries/fact_exposures.sql" %})
+    SELECT unit_id, event_time, attributes FROM ({% include "rows/fact_exposures.sql" %})
 )
 SELECT unit, arg_min(owner, event_time) AS first_owner
 FROM (SELECT hash(unit_id) AS unit, event_time, nullif(source.value_of(attributes, {{ attribute | literal }}), '') AS owner FROM exposures)

@@ -13,8 +13,8 @@ import pyarrow.compute as pc
 
 from contracts.durations import Instant
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
 from unit_metrics.kernel.arrays import NEVER, hash_rows, is_set, min_by_group
+from unit_metrics.kernel.call_outcomes import OUTCOME_COLUMNS
 from unit_metrics.kernel.corrections import Corrected
 from unit_metrics.kernel.ranges import first_rows
 from unit_metrics.kernel.spans import TimeSpan, is_during
