@@ -23,7 +23,7 @@ from signals.signal import HarmKind
 from sinks.imports import ImportFindings
 from sinks.pipeline_health import PipelineProblem
 from unit_metrics.entries.doubted_ids import IdField
-from unit_metrics.history.history import Phase
+from unit_metrics.experiments.experiment import Phase
 
 RECENT_SEGMENTS: Final = "last 3 days"
 """The span of recent traffic in which segments are compared, in addition to the whole test."""

@@ -52,7 +52,7 @@ class Lack(NamedTuple):
 
 
 @dataclass(slots=True)
-class FieldHistory:
+class FieldTally:
     """The events of one field and variation, as far as this worker has seen them."""
 
     values: int = 0
@@ -101,7 +101,7 @@ class FieldHistory:
         return ABSENT if usual_share >= MIN_USUAL_SHARE and is_unlikely else None
 
 
-Histories = dict[WatchedField, dict[str, FieldHistory]]
+FieldTallies = dict[WatchedField, dict[str, FieldTally]]
 """By field and variation. Events without a flag have the variation ""."""
 
 
@@ -114,12 +114,12 @@ def watched_fields(contract: Contract) -> dict[WatchedField, list[str]]:
     return fields
 
 
-def review(histories: Histories, book: ContractBook, known: Iterable[Signal], now: Instant) -> Iterator[Signal]:
+def review(tallies: FieldTallies, book: ContractBook, known: Iterable[Signal], now: Instant) -> Iterator[Signal]:
     """Yield the signals that begin or end. `known` are the lake's signals, of all workers."""
     still_open = {signal.scope: signal for signal in known if signal.ended is None and is_about_values(signal)}
     for contract in book:
         for watched, metrics in watched_fields(contract).items():
-            by_variation = histories.get(watched, {})
+            by_variation = tallies.get(watched, {})
             if signal := still_open.pop(watched.scope, None):
                 if end := _end_of(signal, by_variation.values(), now):
                     yield signal.model_copy(update={"ended": end})
@@ -134,35 +134,35 @@ def is_about_values(signal: Signal) -> bool:
     return signal.rule.startswith(RULE_PREFIX)
 
 
-def lost_variations(by_variation: dict[str, FieldHistory]) -> dict[str, str]:
+def lost_variations(by_variation: dict[str, FieldTally]) -> dict[str, str]:
     """Return the field's new form in each variation that has lost its values and still has events."""
     active = _active(by_variation.values())
-    forms = {name: history.lost_to() for name, history in sorted(by_variation.items()) if history in active}
+    forms = {name: tally.lost_to() for name, tally in sorted(by_variation.items()) if tally in active}
     return {name: form for name, form in forms.items() if form}
 
 
-def _active(histories: Iterable[FieldHistory]) -> list[FieldHistory]:
+def _active(tallies: Iterable[FieldTally]) -> list[FieldTally]:
     """Leave out variations that have had no event for an hour while others had, as after a rollback."""
-    newest = [(max(history.value_at, history.lacking_at), history) for history in histories]
+    newest = [(max(tally.value_at, tally.lacking_at), tally) for tally in tallies]
     latest = max((time for time, _ in newest), default=0)
-    return [history for time, history in newest if time >= latest - HOUR]
+    return [tally for time, tally in newest if time >= latest - HOUR]
 
 
-def _end_of(signal: Signal, histories: Iterable[FieldHistory], now: Instant) -> Instant | None:
+def _end_of(signal: Signal, tallies: Iterable[FieldTally], now: Instant) -> Instant | None:
     """Return when the values were back, or a day after the last event; None if the signal continues."""
-    active = _active(histories)
-    value_at = max((history.value_at for history in active), default=0)
-    if value_at > signal.time and not any(history.lost_to() or _looks_lost(history) for history in active):
+    active = _active(tallies)
+    value_at = max((tally.value_at for tally in active), default=0)
+    if value_at > signal.time and not any(tally.lost_to() or _looks_lost(tally) for tally in active):
         return value_at
-    expires_at = max([signal.time, *(history.lacking_at for history in active)]) + DAY
+    expires_at = max([signal.time, *(tally.lacking_at for tally in active)]) + DAY
     return expires_at if expires_at <= now else None
 
 
-def _looks_lost(history: FieldHistory) -> bool:
+def _looks_lost(tally: FieldTally) -> bool:
     """Return whether a variation has had no value since this worker started, or has had an unreadable one since."""
-    if not history.values:
-        return bool(history.lacks)
-    return any(lack.form != ABSENT for lack in history.lacks)
+    if not tally.values:
+        return bool(tally.lacks)
+    return any(lack.form != ABSENT for lack in tally.lacks)
 
 
 def _begin(  # noqa: PLR0913, PLR0917
@@ -170,12 +170,12 @@ def _begin(  # noqa: PLR0913, PLR0917
     watched: WatchedField,
     metrics: Sequence[str],
     lost: dict[str, str],
-    by_variation: dict[str, FieldHistory],
+    by_variation: dict[str, FieldTally],
     now: Instant,
 ) -> Iterator[Signal]:
-    histories = [by_variation[name] for name in lost]
-    since = min(history.lacking_since for history in histories)
-    time = min(max(history.lacking_at for history in histories), now)
+    tallies = [by_variation[name] for name in lost]
+    since = min(tally.lacking_since for tally in tallies)
+    time = min(max(tally.lacking_at for tally in tallies), now)
     form = next((form for form in lost.values() if form != ABSENT), ABSENT)
     is_past = time + DAY <= now
     if is_past and form == ABSENT:  # in old data, fields come and go with the versions of a service
@@ -188,7 +188,7 @@ def _begin(  # noqa: PLR0913, PLR0917
         f"since {format_time(since)[:16].replace('T', ' ')} UTC, the field {watched.name} in {watched.event}{where} "
         f"is {form}{expected}, so there are no values for {' and '.join(metrics)}"
     )
-    numbers = {"events": sum(history.lacking for history in histories), "unreadable": int(form != ABSENT)}
+    numbers = {"events": sum(tally.lacking for tally in tallies), "unreadable": int(form != ABSENT)}
     yield Signal(
         id=signal_id(watched.scope, time),
         flag_key=contract.flag_key,

@@ -25,7 +25,7 @@ from signals.statistics.windows import SLOW_STEP, STEP, sum_by_window
 from signals.unit_values.observations import EventArrays, Observations
 from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Integers
-from unit_metrics.history.silences import MIN_EXPECTED_HITS
+from unit_metrics.experiments.silences import MIN_EXPECTED_HITS
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 

@@ -63,7 +63,7 @@ class LedgerEntry(NamedTuple):
     changed: Mapping[str, Any]
 
 
-HistoryEntry = LedgerEntry | Waiver | CorrectionEntry
+PastCommand = LedgerEntry | Waiver | CorrectionEntry
 
 
 class SentBatch(NamedTuple):
@@ -177,11 +177,11 @@ class ReplayLedger:
             ) from None
 
 
-def read_history(storage: Storage) -> list[HistoryEntry]:
+def read_history(storage: Storage) -> list[PastCommand]:
     """Return the commands of the ledger, the waivers and the corrections, oldest first. Raises DamagedFile."""
     ledger = ReplayLedger(storage)
     ledger.read_sent()
-    commands: list[HistoryEntry] = [*ledger.entries]
+    commands: list[PastCommand] = [*ledger.entries]
     return [*heapq.merge(commands, read_waivers(storage), read_corrections(storage), key=lambda command: command.at)]
 
 

@@ -18,7 +18,7 @@ import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.route_traffic import RouteTraffic
-from signals.statistics.usual import RouteHistory
+from signals.statistics.usual import RouteBaseline
 from tests.support.signals.winner import START, WINNER, harmed, signals_of, winner_events
 
 MAX_PER_MINUTE = 30
@@ -47,20 +47,20 @@ def between(events, since, until):
     return events.at((events.time >= since) & (events.time < until))
 
 
-def summarise(events, history, until):
-    return RouteTraffic(between(events, history.through - HOUR, until), 0).extend(history, 0, until)
+def summarise(events, baseline, until):
+    return RouteTraffic(between(events, baseline.through - HOUR, until), 0).extend(baseline, 0, until)
 
 
-def found_kinds(events, history, began, within, **harm):
+def found_kinds(events, baseline, began, within, **harm):
     """Return the kinds of signals that harm from `began` on raises in time."""
     recent = harmed(between(events, began - HOUR, began + within), began, began + within, **harm)
-    return {signal.unusual for signal in signals_of(recent, began, began + within, histories={WINNER: history})}
+    return {signal.unusual for signal in signals_of(recent, began, began + within, baselines={WINNER: baseline})}
 
 
 def measure_client(events, rng, results):
     until = int(events.time.max())
-    history = summarise(events, RouteHistory(), until)
-    signals = signals_of(events, START + WARM_UP, until, histories={WINNER: history})
+    baseline = summarise(events, RouteBaseline(), until)
+    signals = signals_of(events, START + WARM_UP, until, baselines={WINNER: baseline})
     months = (until - START - WARM_UP) / (30 * DAY)
 
     # Harm begins at the start of any ten minutes in which the client sends requests.
@@ -70,11 +70,11 @@ def measure_client(events, rng, results):
         results["warnings per month", kind].append(sum(signal.unusual == kind for signal in signals) / months)
         for began in beginnings:
             first = began // HOUR * HOUR - DAY
-            before = RouteHistory([hour for hour in history.hours if hour.start < first], first)
+            before = RouteBaseline([hour for hour in baseline.hours if hour.start < first], first)
             incident = harmed(between(events, first - HOUR, began), first, first + 12 * HOUR, **{option: 10})
             trials = {
-                "ten times, found in ten minutes": (history, SLOT, 10),
-                "five times, found in an hour": (history, HOUR, 5),
+                "ten times, found in ten minutes": (baseline, SLOT, 10),
+                "five times, found in an hour": (baseline, HOUR, 5),
                 "ten times again after 12 hours of that, found in an hour": (
                     summarise(incident, before, began),
                     HOUR,
@@ -92,7 +92,7 @@ def measure_refusals(rng, results):
         events = winner_events(START + rng.integers(6 * HOUR, size=count), rng.integers(2_000, size=count), 800, 0.003)
         events = harmed(events, START, START + 6 * HOUR, refused=rng.uniform(0, 0.05))
         began = START + 5 * HOUR + int(rng.integers(SLOT))
-        found = found_kinds(events, summarise(events, RouteHistory(), began), began, SLOT, refused=0.5)
+        found = found_kinds(events, summarise(events, RouteBaseline(), began), began, SLOT, refused=0.5)
         results["half of 30 requests a minute refused, found in ten minutes", "unusable"].append("unusable" in found)
 
 

@@ -15,7 +15,7 @@ from contracts.durations import DAY, HOUR, MINUTE
 from readout.statistics import ErrorBudget
 from readout.thresholds import MIN_CONTRAST
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.history.pauses import PausedWindows
+from unit_metrics.experiments.pauses import PausedWindows
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 

@@ -77,7 +77,7 @@ def everyday_commands(flag: AgingFlag) -> Commands:
     }
     return (
         commands
-        if planned.history.finish
+        if planned.step_log.finish
         else commands | {"release advance": ["release", "advance", FLAG, "-y", "--why=test"]}
     )
 

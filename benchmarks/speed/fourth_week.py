@@ -52,13 +52,13 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=3)
     parser.add_argument("--days", type=float, default=27, help="of history")
     options = parser.parse_args()
-    history = timedelta(days=options.days)
+    experiment = timedelta(days=options.days)
 
     with start_testbed() as testbed:
         topics = testbed.prepare("fourth", flag_file(), (), partitions=options.partitions)
         with testbed.run(topics) as deployment:
-            begin_test(deployment.lake, history + timedelta(minutes=1))
-            measure(deployment.settings, Visits(topics, options.rate, since=time.time() - history.total_seconds()))
+            begin_test(deployment.lake, experiment + timedelta(minutes=1))
+            measure(deployment.settings, Visits(topics, options.rate, since=time.time() - experiment.total_seconds()))
 
 
 def measure(settings: Mapping[str, str], visits: Visits) -> None:

@@ -70,12 +70,12 @@ def _users(users: int, active_share: float, scale: float) -> Iterator[GrowingLak
 @contextmanager
 def _fourth_week(scale: float) -> Iterator[GrowingLake]:
     """Yield the lake of `fourth_week 7`. Its events end two hours ago, which leaves time for the rounds."""
-    history = timedelta(days=27, hours=2)
+    experiment = timedelta(days=27, hours=2)
     with start_testbed() as testbed:
         topics = testbed.prepare("repeated", flag_file(), (), partitions=3)
         with testbed.run(topics) as deployment:
-            begin_test(deployment.lake, history + timedelta(minutes=1))
-            visits = Visits(topics, 7 * scale, since=time.time() - history.total_seconds())
+            begin_test(deployment.lake, experiment + timedelta(minutes=1))
+            visits = Visits(topics, 7 * scale, since=time.time() - experiment.total_seconds())
 
             def add(publish: Callable[[float], None], seconds: float) -> None:
                 publish(seconds)

@@ -95,7 +95,7 @@ class AgingFlag:
         draw = random.Random()
         messages: list[SyntheticMessage] = []
         for user in draw.choices(range(self.users), k=count):
-            variation = self._variation(flag, user, flag.history.split.share)
+            variation = self._variation(flag, user, flag.step_log.split.share)
             messages += _request(draw, user, variation, time.time(), solved=0.6)
         self.publish(messages)
 

@@ -19,7 +19,7 @@ from contracts.wire.positions import Position, format_position
 from operations.dead_letters.corrections import OldValues
 from readout.format import with_visible_spaces
 from sinks.correction_ledger import CorrectionEntry
-from sinks.replay_ledger import HistoryEntry
+from sinks.replay_ledger import PastCommand
 from sinks.waivers import Waiver
 
 SHOWN_CHARACTERS: Final = 4_000
@@ -231,7 +231,7 @@ def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str
     return warnings
 
 
-def history_table(entries: Iterable[HistoryEntry]) -> Table:
+def history_table(entries: Iterable[PastCommand]) -> Table:
     """Return a row for each command, with its time, action, number of dead letters, and corrections or reason."""
     table = Table.grid(padding=(0, 2, 0, 0))
     for entry in history_json(entries):
@@ -249,7 +249,7 @@ def history_table(entries: Iterable[HistoryEntry]) -> Table:
     return table
 
 
-def history_json(entries: Iterable[HistoryEntry]) -> list[dict[str, Any]]:
+def history_json(entries: Iterable[PastCommand]) -> list[dict[str, Any]]:
     commands = []
     for entry in entries:
         fields = entry._asdict()

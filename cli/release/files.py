@@ -148,7 +148,7 @@ def freeze(
         print_result(planned.contract().text.rstrip("\n"))
         return
 
-    if pending := planned.history.pending:
+    if pending := planned.step_log.pending:
         raise StepNotPossible(f"step {pending.position} is not applied yet; wait for it, or stop the release")
     local = local_file(flag)
     if local is None or local.version != planned.file.version:

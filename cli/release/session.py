@@ -43,7 +43,7 @@ def read_release(desk: ReleaseDesk, freshness: Freshness = "valid") -> tuple[Pla
         with delayed_progress() as progress:
             readout = read(settings, desk.flag_key, now(), progress=progress)
         release = readout.release
-        if release and release.version == planned.file.version and planned.history.has_same_outcomes(release.steps):
+        if release and release.version == planned.file.version and planned.step_log.has_same_outcomes(release.steps):
             return planned, readout, release
         if desk.read() == planned:
             raise StepNotPossible(f"the readout of {desk.flag_key} is not about its plan yet; see: evidence status")

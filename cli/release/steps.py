@@ -56,7 +56,7 @@ def advance(
     """Take the step that the readout proposes, or resume after a rollback. Going against the readout needs --why."""
     desk = open_desk(flag)
     planned, readout, progress = read_release(desk)
-    if planned.history.pending and (shown := verify_by_traffic(planned.history, progress, session.now())):
+    if planned.step_log.pending and (shown := verify_by_traffic(planned.step_log, progress, session.now())):
         desk.record(planned, shown, readout)
         print_safely(f"{words.describe_record(shown)} For the next step, run the command again.")
         return
@@ -126,7 +126,7 @@ def stop(
     desk = open_desk(flag)
     step = desk.stop(session.now(), user_name(), _reason(why))
     if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
-        instruction = words.instruction(step, is_control_retired=desk.read_to_stop().history.is_control_retired)
+        instruction = words.instruction(step, is_control_retired=desk.read_to_stop().step_log.is_control_retired)
         print_safely(f"Approved step {step.position}. The flag is unchanged. {instruction}")
         return
 
@@ -163,7 +163,7 @@ def adopt(
     planned, readout, progress = read_release(desk)
     session.print_age(readout)
     split = _split_to_adopt(planned, progress.served, share)
-    has_same_users = str(split) == str(planned.history.split)
+    has_same_users = str(split) == str(planned.step_log.split)
     if has_same_users and (progress.is_stop_missing or not planned.is_baseline(planned.control)):
         step = confirmation(planned, session.now(), by=user_name(), why=reason)
         print_safely(f"{flag}: Approve {describe_route(planned.file, planned.control)} as the control.")
@@ -175,7 +175,7 @@ def adopt(
         print_safely(step.because)
     elif step.kind in {"canary", "ab"}:
         print_result("That stage begins now, so earlier units do not count.")
-    is_new_attempt = len(PlannedFlag(planned.file, (*planned.records, step)).history.attempt) == 1
+    is_new_attempt = len(PlannedFlag(planned.file, (*planned.records, step)).step_log.attempt) == 1
     if is_new_attempt and (evidence := describe_evidence(planned, readout)):
         print_safely(words.describe_loss(evidence))
     _confirm(yes=yes)
@@ -187,17 +187,17 @@ def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False)
     """End the release. The variation with all users becomes the baseline, and no rollback goes to the other one."""
     desk = open_desk(flag)
     planned = desk.read()
-    history = planned.history
-    if not history.is_stopped or history.finish:
+    step_log = planned.step_log
+    if not step_log.is_stopped or step_log.finish:
         advance(flag, to="finish", why=why, yes=yes)
         return
-    if history.state == "stopping" or history.pending:
+    if step_log.state == "stopping" or step_log.pending:
         raise StepNotPossible("the rollback is not verified yet, or a restart is pending; see: evidence release status")
 
     _, readout, _ = read_release(desk)
     print_safely(f"{flag}: Finish the release, and keep {planned.control}.")
     _confirm(yes=yes)
-    step = new_step(planned, "finish", history.split, session.now(), by=user_name(), why=_reason(why))
+    step = new_step(planned, "finish", step_log.split, session.now(), by=user_name(), why=_reason(why))
     _record_finish(desk, planned, step.settled("verified", session.now(), ""), readout)
 
 
@@ -209,7 +209,7 @@ def _proposed_exclusion(
     Signals and the flag file name segments without a comparison, so a new comparison is awaited only if they do not.
     """
     planned, readout, progress = read_release(desk, freshness)
-    excluded = planned.history.split.excluded
+    excluded = planned.step_log.split.excluded
     proposed = [*progress.harmed_segments, *(segment for segment in planned.exclusions if segment not in excluded)]
     unproposed = [segment for segment in named if segment not in {*proposed, *excluded}]
     if readout.is_outdated and (unproposed or not proposed):
@@ -254,7 +254,7 @@ def _split_to_adopt(flag: PlannedFlag, served: Split | None, share: str | None) 
         raise SettingsError(f"--share {error}") from None
     if served and served.share != stated:
         raise StepNotPossible(f"the flag serves {flag.candidate} to {served}; leave out --share, or change the flag")
-    segments = flag.split_of("canary") if stated else flag.history.split
+    segments = flag.split_of("canary") if stated else flag.step_log.split
     return served or Split.of(stated, segments.included, segments.excluded)
 
 

@@ -20,9 +20,9 @@ from contracts.flag_files.exclusions import AttributeValue
 from contracts.flag_files.fields import State
 from contracts.flags import Contract, load_contract
 from contracts.releases.commands import command
-from contracts.releases.history import ReleaseHistory
 from contracts.releases.offline_times import with_offline_times
 from contracts.releases.plan import SHARE_DIGITS, STAGES, OfflineTime, ReleasePlan, Stage
+from contracts.releases.step_log import StepLog
 from contracts.releases.steps import ADOPTED, EVERYONE, RouteParts, Split, Step, StepTerms, route_changes
 from contracts.times import MIN_TIME, format_time, to_microseconds
 from contracts.yaml.edits import add_exclusions, add_retired, dump_yaml, inline
@@ -56,8 +56,8 @@ class PlannedFlag:
         return self.file.plan
 
     @cached_property
-    def history(self) -> ReleaseHistory:
-        return ReleaseHistory(self.records, self.file.experiment_key, self.terms)
+    def step_log(self) -> StepLog:
+        return StepLog(self.records, self.file.experiment_key, self.terms)
 
     @property
     def terms(self) -> StepTerms:
@@ -87,23 +87,23 @@ class PlannedFlag:
     @property
     def stages(self) -> tuple[Stage, ...]:
         """The stages of the present attempt."""
-        return _WAY_BACK if self.history.is_return else self.plan.stages
+        return _WAY_BACK if self.step_log.is_return else self.plan.stages
 
     @property
     def next_stage(self) -> Stage | None:
         """The stage that comes next: the first one after a stop, and None after the last one."""
-        stage = self.history.stage
-        if self.history.finish:
+        stage = self.step_log.stage
+        if self.step_log.finish:
             return None
-        if stage is None or self.history.is_stopped:
+        if stage is None or self.step_log.is_stopped:
             return self.plan.stages[0]
         return next((later for later in self.stages if STAGES.index(later) > STAGES.index(stage)), None)
 
     @property
     def winner(self) -> str | None:
         """The variation that the release has left with all users; None while it runs, and before it begins."""
-        history = self.history
-        last = history.finish or (history.stop if history.is_stopped else history.current)
+        step_log = self.step_log
+        last = step_log.finish or (step_log.stop if step_log.is_stopped else step_log.current)
         if last is None or last.is_pending:
             return None
         if not last.split.serves_candidate:
@@ -118,9 +118,9 @@ class PlannedFlag:
     @property
     def retired(self) -> str | None:
         """The variation of this release that no rollback may serve."""
-        if self.history.is_control_retired:
+        if self.step_log.is_control_retired:
             return self.control
-        return self.candidate if self.history.finish and self.winner == self.control else None
+        return self.candidate if self.step_log.finish and self.winner == self.control else None
 
     @property
     def roles(self) -> Contract:
@@ -145,28 +145,28 @@ class PlannedFlag:
             unlimited.add(self.control)
 
         # After a revert of the flag file, its candidate may be the control of a later release.
-        last = self.history.last_taken
+        last = self.step_log.last_taken
         if last and last.control == self.candidate and self.is_baseline(self.candidate):
             unlimited.add(self.candidate)
-        return {self.candidate: self.history.allowed} | dict.fromkeys(unlimited, EVERYONE)
+        return {self.candidate: self.step_log.allowed} | dict.fromkeys(unlimited, EVERYONE)
 
     @cached_property
     def granted(self) -> Mapping[str, Split]:
         """What is allowed without a pending step. Dropping such a step moves no user, so it is no reduction."""
-        return PlannedFlag(self.file, tuple(self.history.taken)).allowed
+        return PlannedFlag(self.file, tuple(self.step_log.taken)).allowed
 
     @property
     def reduced_variations(self) -> set[str]:
         """The variations that have had more users than they may have now. Old conversations may keep them."""
         audience = self.granted[self.candidate]
-        earlier_splits = (step.split for step in self.history.taken if step.candidate == self.candidate)
+        earlier_splits = (step.split for step in self.step_log.taken if step.candidate == self.candidate)
         was_reduced = any(split.exceeds(audience) for split in earlier_splits)
         return self.former_variations | ({self.candidate} if was_reduced else set())
 
     @property
     def former_variations(self) -> set[str]:
         """The variations that have had users under a step, and are allowed none now."""
-        granted = self.history.controls | {step.candidate for step in self.history.taken if step.stage}
+        granted = self.step_log.controls | {step.candidate for step in self.step_log.taken if step.stage}
         with_users = {name for name, audience in self.allowed.items() if audience.serves_candidate}
         is_control_edited = not self.is_baseline(self.control)
         return granted - with_users - ({self.control} if is_control_edited else set())
@@ -176,7 +176,7 @@ class PlannedFlag:
 
         A change that both variations of that approval have got, such as a shared prompt, keeps the approval.
         """
-        approvals = [*filter(_approves_routes, self.history.taken)]
+        approvals = [*filter(_approves_routes, self.step_log.taken)]
         terms = approvals[-1].terms if approvals else None
         if terms is None or terms.is_inferred:
             return True
@@ -199,7 +199,7 @@ class PlannedFlag:
 
         Without a pause, a test of a week or more ends at midnight, as all tests of version 0.6.0 do.
         """
-        test = next((step for step in self.history.measured_steps if step.kind == "ab"), None)
+        test = next((step for step in self.step_log.measured_steps if step.kind == "ab"), None)
         if test is None or test.since is None:
             return None
         length = timedelta(microseconds=(test.terms or self.terms).test_us or 0)
@@ -210,8 +210,8 @@ class PlannedFlag:
     @property
     def stage_deadline(self) -> datetime | None:
         """When the running stage must be decided. Before the test, that is a week after the stage could have ended."""
-        step = next((step for step in self.history.measured_steps if step.kind == self.history.stage), None)
-        if step is None or step.since is None or self.history.state != "running":
+        step = next((step for step in self.step_log.measured_steps if step.kind == self.step_log.stage), None)
+        if step is None or step.since is None or self.step_log.state != "running":
             return None
         if step.kind == "ab":
             return self.test_end
@@ -221,7 +221,7 @@ class PlannedFlag:
     @property
     def finish_due_at(self) -> datetime | None:
         """When the candidate will have had all users for long enough to retire control."""
-        since = next((step.since for step in reversed(self.history.attempt) if step.kind == "expand"), None)
+        since = next((step.since for step in reversed(self.step_log.attempt) if step.kind == "expand"), None)
         return since and since + timedelta(microseconds=self.plan.finish_after or DEFAULT_FINISH_AFTER)
 
     @property
@@ -233,7 +233,7 @@ class PlannedFlag:
     def split_of(self, stage: Stage) -> Split:
         """Return the split of a stage. It keeps all exclusions, and nobody who has the candidate loses it."""
         shares = {"internal": 0, "canary": self.plan.canary, "ab": self.file.allocation[self.candidate], "expand": 1}
-        before = self.history.split
+        before = self.step_log.split
         included = before.included if before.serves_candidate else self.plan.internal_users
         return Split.of(max(shares[stage], before.share), included, [*before.excluded, *self.exclusions])
 
@@ -246,9 +246,9 @@ class PlannedFlag:
         del experiment["release"]
         experiment.ca.items.pop("release", None)
 
-        finish = self.history.finish
-        steps = [step for step in self.history.attempt if finish is None or step.number <= finish.number]
-        stages = {step.kind: step for step in reversed(self.history.measured_steps)}  # each stage as it began
+        finish = self.step_log.finish
+        steps = [step for step in self.step_log.attempt if finish is None or step.number <= finish.number]
+        stages = {step.kind: step for step in reversed(self.step_log.measured_steps)}  # each stage as it began
         states = _states([step for step in steps if step.kind in STATE_OF_STAGE], self.plan.offline)
         experiment.insert(position, "states", states)
         if end := self.test_end:
@@ -263,7 +263,7 @@ class PlannedFlag:
 
         # Internal users keep the candidate. They are not assigned at random, so they are left out from the canary on.
         unrandomised = compared.split.included if compared else ()
-        left_out = [*self.history.split.excluded, *unrandomised]
+        left_out = [*self.step_log.split.excluded, *unrandomised]
         add_exclusions(content, [segment for segment in left_out if segment not in self.file.exclusions])
         if self.retired:
             add_retired(content["flag"], self.retired)
@@ -271,7 +271,7 @@ class PlannedFlag:
 
     def _after_pauses(self, stage: Step, deadline: datetime) -> datetime:
         """Return a stage's deadline, moved by the length of each pause that began before it."""
-        for step in self.history.attempt:
+        for step in self.step_log.attempt:
             is_resumption = step.kind == stage.kind and step.number > stage.number
             if is_resumption and step.resumes and step.since and step.resumes.since < deadline:
                 deadline += step.since - step.resumes.since

@@ -6,7 +6,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from contracts.releases.history import last_stage_step, newest_records
+from contracts.releases.step_log import last_stage_step, newest_records
 from contracts.releases.steps import BY_RESPONDER, Step
 
 ReleaseResult = Literal["running", "released", "stopped", "replaced"]

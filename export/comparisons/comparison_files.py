@@ -29,8 +29,8 @@ from runtime.settings import Settings
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.measurement import time_until_due
 from unit_metrics.cohorts.population import ExperimentPopulation
-from unit_metrics.history.calendar import look_back
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.calendar import look_back
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -79,19 +79,19 @@ class ComparisonTask:
         )
         return files._replace(cpu=round((time.process_time() - began) * 1_000_000))
 
-    def _read(self, reader: SnapshotReader, history: ExperimentHistory) -> ComparisonFiles:
-        has_successor = history.span.until != ALL_TIME.until
-        days = _own_days(reader, history) if has_successor else None
+    def _read(self, reader: SnapshotReader, experiment: FlagExperiment) -> ComparisonFiles:
+        has_successor = experiment.span.until != ALL_TIME.until
+        days = _own_days(reader, experiment) if has_successor else None
         digest, watermarks = self.experiment.basis(days)  # before any row is read, so that no later change is missed
-        observed, population = observe_snapshot(reader, history, self.now, with_ids=True)
+        observed, population = observe_snapshot(reader, experiment, self.now, with_ids=True)
         result = readout(observed)
 
         reader.progress("Exporting units", None)
         if population:
             units = population.units_by_variation()
         else:
-            units = select_uncompared_units(reader, history, observed.phase, with_ids=True)
-        listed = history.contract.attributes
+            units = select_uncompared_units(reader, experiment, observed.phase, with_ids=True)
+        listed = experiment.contract.attributes
         unit_tables = (rows for members in units.values() for rows in unit_rows(members, listed))
         paths = {
             UNITS.name: self._write(UNITS, digest, _with_texts(unit_tables, state=observed.phase)),
@@ -100,10 +100,10 @@ class ComparisonTask:
             OVER_TIME.name: self._write(OVER_TIME, digest, [over_time_table(result)]),
         }
 
-        state = state_of(history.contract, observed)
+        state = state_of(experiment.contract, observed)
         in_words = {"headline": headline(result), "explanation": summary(result)}
-        [results] = _with_texts([metrics_table(result)], state=state, owner=history.contract.owner, **in_words)
-        seen = _with_next_window_ends(watermarks, history, observed.planned_end)
+        [results] = _with_texts([metrics_table(result)], state=state, owner=experiment.contract.owner, **in_words)
+        seen = _with_next_window_ends(watermarks, experiment, observed.planned_end)
         return ComparisonFiles(paths, results, digest, days, seen, state not in _ENDED_STATES)
 
     def _write(self, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> Path:
@@ -124,7 +124,7 @@ def _read_values(
 
     for candidate, stats in observed.candidates.items():
         left_out: LeftOut = {}
-        for metric in metrics_by_role(population.history.contract):
+        for metric in metrics_by_role(population.experiment.contract):
             if observed.planned_end and (candidate, metric.name) in final:
                 left_out[metric] = outside_final_analysis(stats.periods, to_microseconds(observed.planned_end))
             elif not stats.metrics[metric.name].coverage.problem:
@@ -133,10 +133,10 @@ def _read_values(
 
 
 def _with_next_window_ends(
-    watermarks: Iterable[Instant], history: ExperimentHistory, planned_end: datetime | None
+    watermarks: Iterable[Instant], experiment: FlagExperiment, planned_end: datetime | None
 ) -> list[SeenWatermark]:
     """Return for each watermark the first time from then on at which a window of a call, or of a phase, may end."""
-    contract = history.contract
+    contract = experiment.contract
     lengths = {0, contract.window_us}
     for metric in contract.plain_metrics:
         lengths |= {metric.window_us, time_until_due(metric, so_far=False), time_until_due(metric, so_far=True)}
@@ -145,17 +145,17 @@ def _with_next_window_ends(
     # Each row of the traffic stands for the calls from its first to its last.
     earliest, latest = (
         np.add.outer(np.append(times, np.array(limits, np.int64)), [*lengths])
-        for times in (history.traffic.first, history.traffic.last)
+        for times in (experiment.traffic.first, experiment.traffic.last)
     )
     return [SeenWatermark(seen, int(earliest[latest >= seen].min(initial=NEVER))) for seen in watermarks]
 
 
-def _own_days(reader: SnapshotReader, history: ExperimentHistory) -> TimeSelection | None:
+def _own_days(reader: SnapshotReader, experiment: FlagExperiment) -> TimeSelection | None:
     """Return the days that a past experiment reads, with the weeks in which it looks for an outcome's exposure."""
     selection = reader.whole.snapshot.selection
     if selection is None:
         return None
-    spans = [(max(since - look_back(history.contract), 0), until) for since, until in selection.spans]
+    spans = [(max(since - look_back(experiment.contract), 0), until) for since, until in selection.spans]
     return TimeSelection(spans, selection.with_later_versions, corrections_since=selection.closed_at)
 
 

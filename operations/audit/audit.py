@@ -179,9 +179,9 @@ class _PartitionAuditor:
         if self.earlier_units is None:
             report.mark_incomplete("files of earlier generations cannot be read", *UNIT_CHECKS)
         elif len(contracts) == len(manifest.contracts):
-            history = PastCloses(manifest, past_closes, contracts, scope)
+            past = PastCloses(manifest, past_closes, contracts, scope)
             begin_step = partial(self._begin_step, f"{place}: joining units")
-            compare_units(tables, history, start_offsets, begin_step, report)
+            compare_units(tables, past, start_offsets, begin_step, report)
         else:
             report.mark_incomplete(f"contracts of partition {partition} are missing", *UNIT_CHECKS)
 

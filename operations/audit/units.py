@@ -147,7 +147,7 @@ class PastCloses:
 
 def compare_units(
     tables: ScratchTables,
-    history: PastCloses,
+    past: PastCloses,
     start_offsets: Mapping[str, int],
     begin_step: Callable[[int], Callable[[int], None]],
     report: AuditReport,
@@ -158,25 +158,25 @@ def compare_units(
     of it, if an earlier version read records that were still open at the upgrade, or if some of its rows were removed.
     `begin_step` takes the number of records, and returns a function that counts them for the progress.
     """
-    partition = history.partition
-    queries = _queries_without(history.trusted_facts_sql()) if history.trusts_facts else _QUERIES
+    partition = past.partition
+    queries = _queries_without(past.trusted_facts_sql()) if past.trusts_facts else _QUERIES
     [(record_count,)] = tables.query(f"SELECT count(*) FROM ({queries['records']})")  # noqa: S608 - our own query
     advance = begin_step(record_count)
     for flag_key, units in groupby(_read_units(tables, queries), key=itemgetter(0)):
-        closes = history.closes_of(flag_key)
+        closes = past.closes_of(flag_key)
         have_windows_grown = len({close.longest_window for close in closes if close.longest_window}) > 1
         for _, unit_rows in units:
             advance(len(unit_rows["records"]))
-            trusted = _take_trusted_rows(unit_rows, history, closes, start_offsets)
+            trusted = _take_trusted_rows(unit_rows, past, closes, start_offsets)
             trusted_facts = len(trusted.windows) + len(trusted.next_windows)
-            if history.has_older_closes:
+            if past.has_older_closes:
                 report.older_facts += trusted_facts
             else:
                 report.left_out["facts"] += trusted_facts
 
             stored_versions = _stored_versions(unit_rows)
             positions = chain(stored_versions, ((event.topic, event.offset) for event in unit_rows["records"]))
-            if any(offset < history.older_offsets.get(topic, 0) for topic, offset in positions):
+            if any(offset < past.older_offsets.get(topic, 0) for topic, offset in positions):
                 report.older_facts += len(unit_rows["facts"])
                 continue
             has_unread_records = any(offset < start_offsets.get(topic, 0) for topic, offset in stored_versions)
@@ -185,9 +185,9 @@ def compare_units(
                 continue
 
             joined, still_open = join(
-                history.arrivals(unit_rows.pop("records"), stored_versions),
+                past.arrivals(unit_rows.pop("records"), stored_versions),
                 closes,
-                history.contracts,
+                past.contracts,
                 partition,
                 trusted,
             )
@@ -198,8 +198,8 @@ def compare_units(
                 unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
 
             for table in _KEYS:
-                expected = history.retained_rows(flag_key, table, getattr(joined, table))
-                stored = history.retained_rows(flag_key, table, unit_rows[table])
+                expected = past.retained_rows(flag_key, table, getattr(joined, table))
+                stored = past.retained_rows(flag_key, table, unit_rows[table])
                 _compare_rows(table, expected, stored, partition, report)
             report.count("open", "compared", len(still_open))
             for event in still_open:
@@ -219,11 +219,11 @@ def _queries_without(is_trusted: str) -> dict[str, str]:
 
 
 def _take_trusted_rows(
-    unit_rows: dict[str, Any], history: PastCloses, closes: Sequence[FlagClose], start_offsets: Mapping[str, int]
+    unit_rows: dict[str, Any], past: PastCloses, closes: Sequence[FlagClose], start_offsets: Mapping[str, int]
 ) -> TrustedCloses:
     """Remove a unit's unjoined events whose fate is trusted, and return the windows of its trusted facts."""
-    count = history.trusted_closes
-    if not history.trusts_facts:
+    count = past.trusted_closes
+    if not past.trusts_facts:
         return TrustedCloses(count, ())
 
     windows: list[AuditedWindow] = []
@@ -234,7 +234,7 @@ def _take_trusted_rows(
         (windows if is_of_trusted_close else next_windows).append(window)
 
     def is_decided(row: TableRow) -> bool:
-        arrival = history.arrival(*position(row))
+        arrival = past.arrival(*position(row))
         if row["reason"] == "duplicate" and any(row["event_time"] < window.end for window in windows + next_windows):
             return True
         if arrival >= count:

@@ -26,8 +26,8 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "unchanged": "has nothing to change",
     "unread": "not in the lake yet; run this again after the workers' next checkpoint",
     "waiting": "its last correction is not in the lake yet; run this again after the workers' next checkpoint",
-    "scaled": "scaled by another factor already; undo that first, see: evidence dlq history",
-    "no_original": "corrected before, but the lake has lost its original or that history",
+    "scaled": "scaled by another factor already; undo that first, see: evidence dlq earlier",
+    "no_original": "corrected before, but the lake has lost its original or that earlier",
     "overflow": "the result is too large for a number",
     "refused": "its correction would be rejected",
     "own_time": "a database row, or a moved version; correct it at its source",
@@ -50,7 +50,7 @@ class CorrectionDecision(NamedTuple):
     """Why workers would reject the correction."""
 
 
-class _History(NamedTuple):
+class _EarlierChanges(NamedTuple):
     """What earlier commands have done to an outcome."""
 
     source: OutcomeFields
@@ -93,17 +93,17 @@ class CorrectionJudge:
                 return CorrectionDecision("done")
             # An interrupted batch may have sent this correction. Sending it again only makes a duplicate.
 
-        history = self._read_history(versions)
-        if history is None:
+        earlier = self._read_earlier_changes(versions)
+        if earlier is None:
             return CorrectionDecision("no_original")
         try:
-            decision = self._undo(history) if self._is_undo else self._change(outcome.records[-1].fields, history)
+            decision = self._undo(earlier) if self._is_undo else self._change(outcome.records[-1].fields, earlier)
         except OverflowError:
             return CorrectionDecision("overflow")
         return CorrectionDecision(outcome.obstacle) if outcome.obstacle and decision.code == "send" else decision
 
-    def _change(self, current: OutcomeFields, history: _History) -> CorrectionDecision:
-        scaled = {change.field: change for change in history.in_force if change.action == "scale"}
+    def _change(self, current: OutcomeFields, earlier: _EarlierChanges) -> CorrectionDecision:
+        scaled = {change.field: change for change in earlier.in_force if change.action == "scale"}
         changes = [change for change in self._changes if change.action == "set" or scaled.get(change.field) != change]
         if any(change.action == "scale" and change.field in scaled for change in changes):
             return CorrectionDecision("scaled")
@@ -112,30 +112,30 @@ class CorrectionJudge:
         if corrected != current:
             return CorrectionDecision("send", corrected)
         return CorrectionDecision(
-            "done" if any(change in history.in_force for change in self._changes) else "unchanged"
+            "done" if any(change in earlier.in_force for change in self._changes) else "unchanged"
         )
 
-    def _undo(self, history: _History) -> CorrectionDecision:
-        if not any(change in history.in_force for change in self._changes):
+    def _undo(self, earlier: _EarlierChanges) -> CorrectionDecision:
+        if not any(change in earlier.in_force for change in self._changes):
             return CorrectionDecision("unchanged")
-        remaining = [change for change in history.in_force if change not in (*self._changes, *history.replaced)]
-        return CorrectionDecision("send", apply_changes(history.source, remaining))
+        remaining = [change for change in earlier.in_force if change not in (*self._changes, *earlier.replaced)]
+        return CorrectionDecision("send", apply_changes(earlier.source, remaining))
 
-    def _read_history(self, versions: Sequence[Sequence[StoredVersion]]) -> _History | None:
-        """Return the history of an outcome, given the copies of each version. None if its beginning was deleted."""
+    def _read_earlier_changes(self, versions: Sequence[Sequence[StoredVersion]]) -> _EarlierChanges | None:
+        """Return the changes of an outcome, given the copies of each version. None if its beginning was deleted."""
         first = versions[0][-1]
         if first.is_from_command:
             return None
 
-        history = _History(first.fields, in_force=(), replaced=())
+        earlier = _EarlierChanges(first.fields, in_force=(), replaced=())
         for copies, (*_, newer) in pairwise(versions):
             if not newer.is_from_command:
-                history = _History(newer.fields, history.in_force, replaced=history.in_force)
+                earlier = _EarlierChanges(newer.fields, earlier.in_force, replaced=earlier.in_force)
             elif batch := self._find_batch(copies):
-                history = _after_command(history, batch.command.changes, is_undo=batch.command.is_undo)
+                earlier = _after_command(earlier, batch.command.changes, is_undo=batch.command.is_undo)
             else:
                 return None
-        return history
+        return earlier
 
     def _find_batch(self, copies: Sequence[StoredVersion]) -> CorrectionBatch | None:
         """Return the last batch that has corrected one of these records."""
@@ -150,10 +150,10 @@ class CorrectionJudge:
         return [(number, batch) for number, bits, batch in in_block if bits >> offset % BLOCK_SIZE & 1]
 
 
-def _after_command(history: _History, changes: Sequence[NumberChange], *, is_undo: bool) -> _History:
-    """Return the history after one more command. That command has skipped the scalings that were in force."""
+def _after_command(earlier: _EarlierChanges, changes: Sequence[NumberChange], *, is_undo: bool) -> _EarlierChanges:
+    """Return the changes after one more command. That command has skipped the scalings that were in force."""
     if not is_undo:
-        changes = [change for change in changes if change.action == "set" or change not in history.in_force]
-    others = [change for change in history.in_force if change not in changes]
-    replaced = [change for change in history.replaced if change not in changes]
-    return _History(history.source, others if is_undo else [*others, *changes], replaced)
+        changes = [change for change in changes if change.action == "set" or change not in earlier.in_force]
+    others = [change for change in earlier.in_force if change not in changes]
+    replaced = [change for change in earlier.replaced if change not in changes]
+    return _EarlierChanges(earlier.source, others if is_undo else [*others, *changes], replaced)

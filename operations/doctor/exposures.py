@@ -17,7 +17,7 @@ from operations.doctor.sample import FlagSample
 from pipeline.join.facts import FactBuilder
 from signals.unit_values.observing import filter_by_kind
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
-from unit_metrics.history.call_reports import RouteReport
+from unit_metrics.experiments.call_reports import RouteReport
 from unit_metrics.kernel.calls import is_model_of, routes_with_model
 
 MAX_EXCLUDED_SHARE: Final = 0.9  # some units are excluded on purpose, but this share indicates a mistake

@@ -33,7 +33,7 @@ from sinks.committing.lineage import newest_manifests
 from sinks.formats.arrays import Integers, id_lookup, to_microseconds
 from sinks.replay_ledger import settled_positions
 from sinks.storage import Storage
-from unit_metrics.history.retention_needs import RetentionShortfall
+from unit_metrics.experiments.retention_needs import RetentionShortfall
 from unit_metrics.kernel.arrays import hash_rows, hash_texts
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.call_outcomes import CallOutcomes

@@ -19,8 +19,8 @@ from operations.doctor.units import match_id_variants, shared_id
 from readout.decide.proofs.traffic_split import find_ratio_mismatch
 from readout.observe.traffic.splits import period_rows_of_times
 from readout.statistics import proportions_differ
-from unit_metrics.history.calendar import RECENT
-from unit_metrics.history.history import DeclaredSplit
+from unit_metrics.experiments.calendar import RECENT
+from unit_metrics.experiments.experiment import DeclaredSplit
 from unit_metrics.kernel.spans import ALL_TIME
 
 SIGNIFICANCE_LEVEL: Final = 1e-6  # for differences between variations

@@ -15,7 +15,7 @@ from contracts.wire.column_names import snake_case
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from operations.importing.choices import ImportChoices
 from operations.importing.destinations import LocalLake
-from operations.importing.history import choices_of
+from operations.importing.earlier_imports import choices_of
 from operations.importing.plan import interpret_tables
 from operations.importing.tables import TableImport
 from sinks.imports import ImportRecord

@@ -23,8 +23,8 @@ from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from operations.importing import replacing
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, choices_per_answer
 from operations.importing.destinations import KafkaDestination, LocalLake
+from operations.importing.earlier_imports import EarlierImports, choices_of, distinct_files, file_digests
 from operations.importing.flag_choice import FlagChooser
-from operations.importing.history import ImportHistory, choices_of, distinct_files, file_digests
 from operations.importing.inputs import ImportInputs
 from operations.importing.matching_rows import MatchingRows, UnexplainedRows, first_match_between_files
 from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
@@ -120,7 +120,7 @@ class ImportJob:
         self._lake = LocalLake(settings) if request.local else None
         self._destination = self._lake or KafkaDestination(settings)
         records = read_imports(self._lake.storage) if self._lake else []
-        self._history = ImportHistory(settings.lake, records, file_digests(self._files))
+        self._earlier = EarlierImports(settings.lake, records, file_digests(self._files))
         self._book = load_contracts(settings.flags, may_be_empty=True) if exists(settings.flags) else ContractBook()
         self._skipped: dict[tuple[str, int], tuple[SkippedRow, str | None]] = {}
         self._result = ImportResult()
@@ -136,23 +136,23 @@ class ImportJob:
             connection.execute(f"SET memory_limit = '{_SCRATCH_MEMORY_LIMIT}'; SET threads = 2")
             spool = EventSpool(connection)
             inputs = ImportInputs(connection, spool, self._book, self._skip, self._dialogue.note)
-            inputs.read(self._files, self._request.choices, [*self._history.files.values()])
-            flag_choice = FlagChooser(self._book, self._settings.flags, self._lake, self._history.same_content)
+            inputs.read(self._files, self._request.choices, [*self._earlier.files.values()])
+            flag_choice = FlagChooser(self._book, self._settings.flags, self._lake, self._earlier.same_content)
             plan = self._resolve_questions(inputs, flag_choice)
 
             flags = self._result.flags
             # Earlier imports are outdated by other options, by --replace, or by corrected rows. Only the last case
             # needs the events to be compared.
-            outdated = self._history.with_other_options(flags, self._request.choices)
+            outdated = self._earlier.with_other_options(flags, self._request.choices)
             if self._request.replaces:
-                outdated = self._history.of_flags(flags)
+                outdated = self._earlier.of_flags(flags)
             if not outdated:
                 self._fill_spool(plan, spool)
                 record = self._import_record(spool.span())
                 matches = self._match_rows(plan, spool)
                 rows = matches.find() if matches else []  # before the spool loses the rows that the lake has
                 overlap = self._lake.drop_known(spool) if self._lake else ImportOverlap()
-                outdated = self._history.restated_by(record, overlap, may_differ=bool(self._request.matching_rows))
+                outdated = self._earlier.restated_by(record, overlap, may_differ=bool(self._request.matching_rows))
             if not outdated:
                 if matches and rows:
                     self._settle_matches(matches, rows)
@@ -170,7 +170,7 @@ class ImportJob:
         requested = self._request.choices
         # --single-look does not change how the data is read, so it is added to the inherited options.
         has_options = replace(requested, single_look=False) != ImportChoices()
-        record = self._history.latest_of_same_files(self._request.flag_key)
+        record = self._earlier.latest_of_same_files(self._request.flag_key)
         if record is None or has_options or self._request.replaces or self._is_rebuild:
             return
 
@@ -182,8 +182,8 @@ class ImportJob:
 
     def _inherit_answer(self) -> None:
         """Take matching rows for what the user has called them before, if the files are unchanged."""
-        record = self._history.latest_of_same_files(self._request.flag_key)
-        if record and record in self._history.same_content and self._request.matching_rows is None:
+        record = self._earlier.latest_of_same_files(self._request.flag_key)
+        if record and record in self._earlier.same_content and self._request.matching_rows is None:
             self._request = replace(self._request, matching_rows=record.matching_rows)
 
     def _resolve_questions(self, inputs: ImportInputs, flag_choice: FlagChooser) -> ImportPlan:
@@ -253,7 +253,7 @@ class ImportJob:
 
     def _has_guessed_metrics(self, flag_key: str) -> bool:
         """Return whether an earlier import of this lake has chosen a flag's metrics, without a person's word."""
-        earlier = [*map(choices_of, self._history.of_flags([flag_key]))]
+        earlier = [*map(choices_of, self._earlier.of_flags([flag_key]))]
         has_options = any(choices.metrics or choices.ignored for choices in earlier)
         return bool(earlier) and not has_options and is_unedited(self._book.flags[flag_key])
 
@@ -269,10 +269,10 @@ class ImportJob:
             return has_guesses(contract)
 
         # The file was generated from the flag's first import. Other data is added under that file, and leaves it alone.
-        earlier = self._history.of_flags([flag_key])
+        earlier = self._earlier.of_flags([flag_key])
         if earlier and not self._request.replaces:
             first_import = earlier[0]
-            return first_import in self._history.same_content
+            return first_import in self._earlier.same_content
         has_options = self._request.choices != ImportChoices()
         return self._is_rebuild or self._request.replaces or has_guesses(contract) or has_options
 
@@ -311,7 +311,7 @@ class ImportJob:
 
     def _rebuild(self, outdated: Sequence[ImportRecord]) -> ImportResult:
         """Import all files of the lake again, with this import in place of the outdated imports."""
-        if obstacle := self._history.rebuild_obstacle(outdated):
+        if obstacle := self._earlier.rebuild_obstacle(outdated):
             raise SettingsError(
                 f"the earlier import cannot be replaced, as {obstacle}; set EVIDENCE_LAKE and EVIDENCE_FLAGS to new "
                 "folders, or name a new flag with --flag"
@@ -321,7 +321,7 @@ class ImportJob:
         try:
             with replacing.rebuilding(self._settings.lake) as lake:
                 settings = self._settings.model_copy(update={"lake": lake})
-                for record in self._history.records:
+                for record in self._earlier.records:
                     if record is outdated[0]:  # this import takes its place in the order of imports
                         without_questions = replace(self._dialogue, ask=ImportDialogue().ask)
                         result = ImportJob(settings, request, without_questions, is_rebuild=True).run()
@@ -359,8 +359,8 @@ class ImportJob:
         if self._request.choices.before:
             others = [
                 record
-                for record in self._history.of_flags(self._result.flags)
-                if record not in self._history.same_content
+                for record in self._earlier.of_flags(self._result.flags)
+                if record not in self._earlier.same_content
             ]
             spool.date_histories(min((record.span[0] for record in others), default=MAX_TIME))
         if not spool.count():
@@ -392,7 +392,7 @@ class ImportJob:
     def _import_record(self, span: tuple[Instant, Instant]) -> ImportRecord:
         return ImportRecord(
             flags=self._result.flags,
-            files=self._history.files,
+            files=self._earlier.files,
             options=msgspec.to_builtins(self._request.choices),
             span=span,
             began_lake=self._lake is not None and self._lake.is_empty,

@@ -16,7 +16,7 @@ from sinks.responder_presence import read_presences, running_responders
 from sinks.snapshot import list_snapshot
 from sinks.storage import location_of, open_storage
 from sinks.waivers import count_waivers
-from unit_metrics.history.selection import count_experiment_rows
+from unit_metrics.experiments.selection import count_experiment_rows
 from unit_metrics.tasks.reader import LakePart
 
 MAX_QUICK_ROWS: Final = 1_500_000

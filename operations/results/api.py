@@ -24,7 +24,7 @@ from readout.show.web.page import page
 from runtime.settings import load_dask_scheduler
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import is_bucket, location_of, open_storage
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.lake.read_only import check_read_only, lock_settings
 from unit_metrics.tasks.choice import engine_for
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
@@ -103,8 +103,8 @@ class Lake:
     def units(self, flag: str, *, experiment: str | None = None) -> pa.Table:
         """Return the units that the flag's readout compares, with their weights, metrics, incidents and attributes."""
 
-        def read(reader: SnapshotReader, history: ExperimentHistory) -> pa.Table:
-            return pa.Table.from_batches(read_comparison_rows(reader, history), comparison_schema(history.contracts))
+        def read(reader: SnapshotReader, opened: FlagExperiment) -> pa.Table:
+            return pa.Table.from_batches(read_comparison_rows(reader, opened), comparison_schema(opened.contracts))
 
         return read_experiment(self._location, flag, read, experiment=experiment, open_engine=self._open_engine)
 

@@ -22,7 +22,7 @@ from sinks.formats.tables import day_of
 from sinks.maintenance.retention import RetentionPolicy
 from sinks.retention_record import record_policy, recorded_policy
 from sinks.storage import Storage
-from unit_metrics.history.retention_needs import RetentionShortfall, find_shortfalls
+from unit_metrics.experiments.retention_needs import RetentionShortfall, find_shortfalls
 
 log = logging.getLogger(__name__)
 

@@ -118,7 +118,7 @@ class FlagsInUse:
 
     def _refuse_revert(self, file: Contract) -> str | None:
         """Return why a file of an earlier release is not used: no rule or stop could reach the running candidate."""
-        if file.plan and (step := PlannedFlag(file, self._store.steps.read(file.flag_key)).history.later_release):
+        if file.plan and (step := PlannedFlag(file, self._store.steps.read(file.flag_key)).step_log.later_release):
             fix = "restore its file, or run evidence release stop"
             return f"{file.file} is not used while the later release {step.experiment_key} has users; {fix}"
         return None
@@ -145,7 +145,7 @@ class FlagsInUse:
             may_differ = len(planned.records) != release.records or not self._book
             if release.plan == planned.file.version and may_differ and planned.contract().version != release.version:
                 # The file changes with the step, so that the decision date is fixed before the test's first unit.
-                since = planned.history.current.since if planned.history.current else None
+                since = planned.step_log.current.since if planned.step_log.current else None
                 changed_at = max(release.changed_at, to_microseconds(since) if since else 0)
                 releases = self._publish(planned.file, changed_at, release.source, releases)
         return releases

@@ -21,8 +21,8 @@ from pipeline.validate.decoder import DecodedBatch
 from pipeline.validate.envelopes import EnvelopeContent, InvalidRecord, open_envelope
 from signals.lost_values import (
     ABSENT,
-    FieldHistory,
-    Histories,
+    FieldTallies,
+    FieldTally,
     Lack,
     WatchedField,
     lost_variations,
@@ -41,14 +41,14 @@ _ANSWER_FIELD: Final = "refused"
 
 
 class ValueWatch:
-    """Keeps the history of each field that a metric reads. Use it in the worker's event loop."""
+    """Keeps a tally of each field that a metric reads. Use it in the worker's event loop."""
 
     def __init__(self, signals: SignalPublisher, cpu_share: float = _CPU_SHARE) -> None:
         self._signals = signals
         self._book = ContractBook()
         self._fields: dict[tuple[str, str], list[WatchedField]] = {}
         """By flag key and event name. Events without a flag have the key ""."""
-        self._histories: Histories = {}
+        self._tallies: FieldTallies = {}
         self._cpu_share = cpu_share
         self._budget_s = _BURST_S
         self._budget_at = time.monotonic()
@@ -58,7 +58,7 @@ class ValueWatch:
     def set_contracts(self, book: ContractBook) -> None:
         self._book = book
         watched = [field for contract in book for field in watched_fields(contract)]
-        self._histories = {field: self._histories.get(field, {}) for field in watched}
+        self._tallies = {field: self._tallies.get(field, {}) for field in watched}
         self._fields = {}
         for field in watched:
             for flag_key in (field.flag_key, ""):
@@ -76,7 +76,7 @@ class ValueWatch:
     def lost_fields(self, now: Instant) -> Iterator[tuple[WatchedField, str]]:
         """Yield each field that has an open signal and still lacks values here, with its new form."""
         open_scopes = {signal.scope for signal in self._signals.store.known() if signal.is_open(now)}
-        for field, by_variation in self._histories.items():
+        for field, by_variation in self._tallies.items():
             if field.scope in open_scopes:
                 yield from ((field, form) for form in sorted({*lost_variations(by_variation).values()}))
 
@@ -84,7 +84,7 @@ class ValueWatch:
         """Record and publish the signals that begin or end."""
         self._observe_unseen()
         store = self._signals.store
-        signals = review(self._histories, self._book, store.known(), now)
+        signals = review(self._tallies, self._book, store.known(), now)
         still_open = {signal.id for signal in store.known() if signal.ended is None}
         if changes := [signal for signal in signals if signal.id in still_open or not store.covers(signal)]:
             await asyncio.to_thread(self._record, changes)
@@ -105,7 +105,7 @@ class ValueWatch:
     def _observe(self, outcomes: _Outcomes) -> None:
         for (flag_key, event, variation), rows in outcomes.groups():
             for field in self._fields.get((flag_key, event), ()):
-                history = self._histories[field].setdefault(variation, FieldHistory())
+                tally = self._tallies[field].setdefault(variation, FieldTally())
                 has_value = outcomes.have(field.name)[rows]
                 valued, others = rows[has_value], rows[~has_value]
                 if event == DEFAULT_CALL_EVENT:
@@ -113,8 +113,8 @@ class ValueWatch:
 
                 newest = int(outcomes.times[valued].max(initial=0))
                 later = others[outcomes.times[others] > newest]
-                history.add_values(len(valued), len(others) - len(later), newest)
-                history.add_lacks(outcomes.lacks(field.name, later))
+                tally.add_values(len(valued), len(others) - len(later), newest)
+                tally.add_lacks(outcomes.lacks(field.name, later))
 
 
 class _Outcomes:

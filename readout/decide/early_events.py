@@ -12,7 +12,7 @@ from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
 from readout.observed import EarlyEvents, MetricSample, MetricStats
 from readout.result import GOOD_VERDICTS
 from readout.statistics import proportions_differ
-from unit_metrics.history.silences import MIN_EXPECTED_HITS
+from unit_metrics.experiments.silences import MIN_EXPECTED_HITS
 
 
 def has_early_events(metric: Metric | RatioMetric, stats: MetricStats, criteria: ComparisonCriteria) -> bool:

@@ -14,7 +14,7 @@ import msgspec
 from contracts.flag_files.exclusions import Exclusion, exclusions_line
 from contracts.flags import Contract, Metric, RatioMetric, load_contract
 from contracts.metrics.intervals import tuned_to
-from contracts.releases.history import newest_records
+from contracts.releases.step_log import newest_records
 from contracts.times import to_microseconds
 from readout.decide.assessment import CandidateAssessment, assess, state_of
 from readout.decide.canary import CanarySize

@@ -9,7 +9,7 @@ from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.traits import silence_counts_as_gap
 from readout.observed import MetricSample, MetricStats, SamplePair, SegmentSamples
-from unit_metrics.history.silences import has_stopped
+from unit_metrics.experiments.silences import has_stopped
 
 SilentSubgroup = SegmentSamples | str
 """A segment, or the name of a scope of recent traffic."""

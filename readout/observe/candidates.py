@@ -80,7 +80,7 @@ class CandidateReader:
     def read(self) -> CandidateStats:
         """Return the candidate's statistics against control: its metrics, its calls, and the checks of its split."""
         population = self.population
-        contract = population.history.contract
+        contract = population.experiment.contract
         cohort = self._cohort()
         metrics = metrics_by_role(contract)
         listed_attributes = [name for name in population.attributes if name in (contract.attributes or ())]
@@ -163,7 +163,7 @@ class CandidateReader:
 
     @property
     def _kinds_of_unit(self) -> list[str | None]:
-        return [*dict.fromkeys([None, *(metric.unit for metric in self.population.history.contract.all_metrics)])]
+        return [*dict.fromkeys([None, *(metric.unit for metric in self.population.experiment.contract.all_metrics)])]
 
     def _sample(self, metric: Metric | RatioMetric) -> SamplePair:
         sampler, _ = self._prepare_sampler(metric)
@@ -215,7 +215,7 @@ class CandidateReader:
         if is_deciding:
             final = self._sample_final_analysis(sampler, metric, stats.coverage)
             stats = replace(stats, final=final, early=sample_early_events(cohort, metric))
-        is_first_metric = metric is metrics_by_role(cohort.history.contract)[0]
+        is_first_metric = metric is metrics_by_role(cohort.experiment.contract)[0]
         if is_deciding or is_first_metric:
             stats = replace(stats, segments=self._sample_segments(sampler, PHASE_SCOPE, metric.unit))
         if is_deciding and not is_slow_conversion(metric):
@@ -227,7 +227,7 @@ class CandidateReader:
     def _with_days(self, stats: MetricStats, metric: Metric | RatioMetric, measured: CohortMeasurement) -> MetricStats:
         """Add the days that a metric's values cover, and the days of an ended phase that workers have not yet read."""
         population = self.population
-        spans = population.history.spans_of_states([population.phase], population.candidates[self.candidate])
+        spans = population.experiment.spans_of_states([population.phase], population.candidates[self.candidate])
         phase = TimeSpan(spans[0].since, spans[-1].until) if spans else ALL_TIME
 
         known_until = min(population.horizon.complete_until(part) for part in metric.parts)
@@ -329,7 +329,7 @@ class CandidateReader:
     @cached_property
     def _periods(self) -> list[PeriodRow]:
         cohort = self._cohort()
-        allocations = self.population.history.allocations if self.population.phase == "ab" else ()
+        allocations = self.population.experiment.allocations if self.population.phase == "ab" else ()
         return [*period_rows(cohort.periods, cohort.names, partial(cohort.summarise, count_entry_seconds), allocations)]
 
     @cached_property

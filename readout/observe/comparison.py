@@ -36,9 +36,9 @@ from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.traces import worst_traces
 from unit_metrics.cohorts.unit_sets import UnitSet, entry_span
-from unit_metrics.cuped.context import UnitContext
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.history import ExperimentHistory, Phase
+from unit_metrics.experiments.experiment import FlagExperiment, Phase
+from unit_metrics.history.context import UnitContext
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import merge_all
@@ -47,19 +47,28 @@ _MARKS: Final = ("answered", *INCIDENTS.values())
 
 
 def select_population(
-    reader: SnapshotReader, history: ExperimentHistory, phase: Phase, control: str, *, with_ids: bool
+    reader: SnapshotReader, experiment: FlagExperiment, phase: Phase, control: str, *, with_ids: bool
 ) -> ExperimentPopulation:
     """Return the units of an experiment, with the attributes and segment names by which a readout divides them."""
-    attributes, ids = choose_attributes(history)
-    segments = choose_segment_names(reader, history, attributes)
+    attributes, ids = choose_attributes(experiment)
+    segments = choose_segment_names(reader, experiment, attributes)
     population = ExperimentPopulation(
-        reader, history, phase, control, attributes, ids, segments, with_ids, with_profiles=with_ids, with_recounts=True
+        reader,
+        experiment,
+        phase,
+        control,
+        attributes,
+        ids,
+        segments,
+        with_ids,
+        with_profiles=with_ids,
+        with_recounts=True,
     )
     outages = {outage_scope(name): find_outages(population, name) for name in population.candidates if phase == "ab"}
     return replace(
         population,
         outages={scope: spans for scope, spans in outages.items() if spans},
-        context=UnitContext.read(reader, history) if phase == "ab" else UnitContext(),
+        context=UnitContext.read(reader, experiment) if phase == "ab" else UnitContext(),
     )
 
 
@@ -88,7 +97,7 @@ def add_comparison(
     if entered is None:
         return replace(observed, notes=[*records.explain_uncounted_records(population)])
 
-    history = population.history
+    experiment = population.experiment
     planned_end = _planned_end(population, metadata, entered)
     has_reached_planned_end = planned_end and planned_end <= to_microseconds(observed.as_of)
     final_at = planned_end if has_reached_planned_end else None
@@ -101,20 +110,20 @@ def add_comparison(
         data_until=min(to_datetime(_data_until(population, entered)), observed.as_of),
         candidates={name: CandidateReader(population, name, final_at).read() for name in population.candidates},
         marks=_count_marks_by_variation(units),
-        share_metrics=_share_metrics(history.contract, provisional),
-        chosen_later=find_chosen_later(history, entered.since),
+        share_metrics=_share_metrics(experiment.contract, provisional),
+        chosen_later=find_chosen_later(experiment, entered.since),
         planned_end=to_datetime(planned_end) if planned_end else None,
-        sql=analyst_query(history, final_at),
+        sql=analyst_query(experiment, final_at),
         notes=[
             *timeline.describe_restarts(population),
             *_describe_lacking_final_analysis(population, metadata, planned_end),
-            *timeline.describe_outages(history, entered, metadata.steps),
+            *timeline.describe_outages(experiment, entered, metadata.steps),
             *(
                 [f"The units' history and other flags are not used: {problem}."]
                 if (problem := population.context.problem)
                 else []
             ),
-            *describe_exclusions(population.reader, history),
+            *describe_exclusions(population.reader, experiment),
             *gap_notes,
             *_describe_absent_attributes(population.attributes, [*units.values()]),
             *records.describe_stand_ins(population, entered),
@@ -124,29 +133,29 @@ def add_comparison(
     return replace(observed, traces=[*dict.fromkeys(_find_traces(population, observed))])
 
 
-def add_unit_counts(observed: ObservedRelease, reader: SnapshotReader, history: ExperimentHistory) -> ObservedRelease:
+def add_unit_counts(observed: ObservedRelease, reader: SnapshotReader, experiment: FlagExperiment) -> ObservedRelease:
     """Return a release with the units of each variation, for a flag file that defines no comparison."""
-    units = select_uncompared_units(reader, history, observed.phase)
+    units = select_uncompared_units(reader, experiment, observed.phase)
     counts = {name: len(members) for name, members in units.items()}
-    shown = {name: count for name, count in counts.items() if count or name == history.contract.control}
+    shown = {name: count for name, count in counts.items() if count or name == experiment.contract.control}
     entered = entry_span(units.values())
     return replace(observed, units=shown, first_entry=to_datetime(entered.since) if entered else None)
 
 
 def select_uncompared_units(
-    reader: SnapshotReader, history: ExperimentHistory, phase: Phase, *, with_ids: bool = False
+    reader: SnapshotReader, experiment: FlagExperiment, phase: Phase, *, with_ids: bool = False
 ) -> dict[str, UnitSet]:
     """Return the units of each variation, for a flag file that defines no comparison."""
-    contract = history.contract
+    contract = experiment.contract
     reference = contract.control or next(iter(contract.variations))  # a population needs a control, but any will do
-    population = ExperimentPopulation(reader, history, phase, reference, with_ids=with_ids, with_profiles=with_ids)
+    population = ExperimentPopulation(reader, experiment, phase, reference, with_ids=with_ids, with_profiles=with_ids)
     return {name: population.entries(since=0).units(name, PHASE_SCOPE) for name in [reference, *contract.variations]}
 
 
 def _describe_lacking_final_analysis(
     population: ExperimentPopulation, metadata: FlagMetadata, planned_end: Instant | None
 ) -> Iterator[str]:
-    has_end = population.phase == "ab" and population.history.contract.decision_time and not metadata.imported
+    has_end = population.phase == "ab" and population.experiment.contract.decision_time and not metadata.imported
     if has_end and planned_end is None:
         yield (
             "This test has no final analysis, because its end was set or moved after its first unit had entered. "
@@ -160,7 +169,7 @@ def _planned_end(population: ExperimentPopulation, metadata: FlagMetadata, enter
         return entered.until
     if population.phase != "ab":
         return None
-    return find_planned_end(population.history, metadata.releases, entered.since)
+    return find_planned_end(population.experiment, metadata.releases, entered.since)
 
 
 def _enrolment(population: ExperimentPopulation, entered: TimeSpan) -> TimeSpan:
@@ -168,21 +177,21 @@ def _enrolment(population: ExperimentPopulation, entered: TimeSpan) -> TimeSpan:
 
     Calls may continue after the last new unit has entered, for example with a fixed set of accounts.
     """
-    history = population.history
-    phase_end = history.spans_of_states([population.phase])[-1].until
-    calls_end = min(int(history.traffic.last.max()) + 1, phase_end)
+    experiment = population.experiment
+    phase_end = experiment.spans_of_states([population.phase])[-1].until
+    calls_end = min(int(experiment.traffic.last.max()) + 1, phase_end)
     return TimeSpan(entered.since, max(entered.until, calls_end))
 
 
 def _data_until(population: ExperimentPopulation, entered: TimeSpan) -> Instant:
     """Return the time of the metrics' newest event or row, or the end of the last metric window if that is earlier."""
-    history = population.history
+    experiment = population.experiment
     last_entry = entered.until - 1
-    phase_end = history.spans_of_states([population.phase])[-1].until
+    phase_end = experiment.spans_of_states([population.phase])[-1].until
 
     ends = [last_entry]
-    for metric in history.contract.plain_metrics:
-        events = history.survey.events.get((metric.reads, metric.event))
+    for metric in experiment.contract.plain_metrics:
+        events = experiment.survey.events.get((metric.reads, metric.event))
         newest = int(events.times.high) if events else population.horizon.by_table.get(metric.name, 0)
         later_visits_end = min(last_entry + metric.window_us, phase_end)
         window_end = max(last_entry + metric.window.minimum, later_visits_end)
@@ -219,7 +228,7 @@ def _describe_absent_attributes(attributes: Sequence[str], unit_sets: Sequence[U
 
 def _find_traces(population: ExperimentPopulation, observed: ObservedRelease) -> Iterator[TraceRow]:
     """Yield traces only for the metrics that are worse, because each metric takes another pass over the lake."""
-    contract = population.history.contract
+    contract = population.experiment.contract
     for metric, assessment in product(metrics_by_role(contract), assess(contract, observed, population.control)):
         if assessment.verdict(metric) == "worse":
             for trace in worst_traces(population, assessment.names.candidate, metric):

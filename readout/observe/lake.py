@@ -21,7 +21,7 @@ from readout.observed import (
 )
 from sinks.storage import open_storage
 from unit_metrics.cohorts.population import ExperimentPopulation
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -54,8 +54,8 @@ def observe(  # noqa: PLR0913 - options
     has one. Raises UnknownFlag, UnknownExperiment, and the errors of `connect`.
     """
 
-    def read(reader: SnapshotReader, history: ExperimentHistory) -> ObservedRelease:
-        return observe_snapshot(reader, history, now).release
+    def read(reader: SnapshotReader, opened: FlagExperiment) -> ObservedRelease:
+        return observe_snapshot(reader, opened, now).release
 
     return read_experiment(
         lake,
@@ -70,20 +70,20 @@ def observe(  # noqa: PLR0913 - options
 
 
 def observe_snapshot(
-    reader: SnapshotReader, history: ExperimentHistory, now: datetime, *, with_ids: bool = False
+    reader: SnapshotReader, experiment: FlagExperiment, now: datetime, *, with_ids: bool = False
 ) -> Observation:
     """Like `observe`, for a caller that reads more from the same snapshot. `comparison_rows` needs `with_ids`."""
     storage = open_storage(reader.whole.location)
-    metadata = FlagMetadata.read(storage, history.contract.flag_key)
-    observed, population = _observe_experiment(reader, history, metadata, now, with_ids=with_ids)
-    return Observation(add_present(observed, reader, history, metadata), population)
+    metadata = FlagMetadata.read(storage, experiment.contract.flag_key)
+    observed, population = _observe_experiment(reader, experiment, metadata, now, with_ids=with_ids)
+    return Observation(add_present(observed, reader, experiment, metadata), population)
 
 
 def observe_comparison(lake: str, flag_key: str, now: datetime, open_engine: OpenEngine) -> ObservedComparison:
     """Like `observe`, with all that `refresh_present` needs later."""
 
-    def read(reader: SnapshotReader, history: ExperimentHistory) -> ObservedComparison:
-        return ObservedComparison.of(observe_snapshot(reader, history, now).release, history)
+    def read(reader: SnapshotReader, experiment: FlagExperiment) -> ObservedComparison:
+        return ObservedComparison.of(observe_snapshot(reader, experiment, now).release, experiment)
 
     return read_experiment(lake, flag_key, read, open_engine=open_engine, is_repeated=True)
 
@@ -91,13 +91,13 @@ def observe_comparison(lake: str, flag_key: str, now: datetime, open_engine: Ope
 def observe_checkpoints(lake: str | Path, saved: SavedCheckpoints) -> ObservedRelease:
     """Recompute a readout that version 0.0.2 saved, from the facts and the flag file that it used."""
 
-    def read(reader: SnapshotReader, history: ExperimentHistory) -> ObservedRelease:
+    def read(reader: SnapshotReader, experiment: FlagExperiment) -> ObservedRelease:
         metadata = FlagMetadata.read(open_storage(str(lake)), saved.flag_key)
         with reader.reopen(None) as all_days:
             # Pretend that retention has deleted all events, so that the readout is computed from facts alone.
             all_days.metadata.execute("INSERT INTO retention VALUES (?, '9999-01-01', NULL)", [saved.flag_key])
-            history = ExperimentHistory.read(all_days, history.calendar, history.contract, ALL_TIME)
-            observed, _ = _observe_experiment(all_days, history.as_of(saved.contract_version), metadata, saved.as_of)
+            experiment = FlagExperiment.read(all_days, experiment.calendar, experiment.contract, ALL_TIME)
+            observed, _ = _observe_experiment(all_days, experiment.as_of(saved.contract_version), metadata, saved.as_of)
         losses = RecordLosses(saved.refused, unaccounted=saved.unaccounted)
         return replace(observed, epoch=saved.epoch, losses=losses, notes=(), deleted=(), lacks_deciding_data=False)
 
@@ -105,29 +105,29 @@ def observe_checkpoints(lake: str | Path, saved: SavedCheckpoints) -> ObservedRe
 
 
 def _observe_experiment(
-    reader: SnapshotReader, history: ExperimentHistory, metadata: FlagMetadata, now: datetime, *, with_ids: bool = False
+    reader: SnapshotReader, experiment: FlagExperiment, metadata: FlagMetadata, now: datetime, *, with_ids: bool = False
 ) -> Observation:
     """Read the statistics that a running and a past experiment both have."""
-    contract = history.contract
+    contract = experiment.contract
     now_us = to_microseconds(now)
     observed = ObservedRelease(
         flag_key=contract.flag_key,
-        epoch=history.epoch,
+        epoch=experiment.epoch,
         as_of=now.astimezone(UTC),
         contract=contract.text,
         file=metadata.releases[-1].file if metadata.releases else None,
         routes=dict(contract.variations),
-        untested=[*history.untested_candidates()],
-        phase=history.phase_at(now_us),
-        signals=[*observe_signals(reader, history, metadata, now_us)],
-        acknowledged=observe_answers(history, metadata),
-        high_passes=find_high_passes(history),
-        is_superseded=history.span.until != ALL_TIME.until,
-        experiments=[*timeline.list_experiments(history, reader.flag.snapshot.time_limits[1])],
+        untested=[*experiment.untested_candidates()],
+        phase=experiment.phase_at(now_us),
+        signals=[*observe_signals(reader, experiment, metadata, now_us)],
+        acknowledged=observe_answers(experiment, metadata),
+        high_passes=find_high_passes(experiment),
+        is_superseded=experiment.span.until != ALL_TIME.until,
+        experiments=[*timeline.list_experiments(experiment, reader.flag.snapshot.time_limits[1])],
         imported=metadata.imported,
     )
     if contract.control is None or not contract.all_metrics:
-        return Observation(add_unit_counts(observed, reader, history), None)
+        return Observation(add_unit_counts(observed, reader, experiment), None)
 
-    population = select_population(reader, history, observed.phase, contract.control, with_ids=with_ids)
+    population = select_population(reader, experiment, observed.phase, contract.control, with_ids=with_ids)
     return Observation(add_comparison(observed, population, metadata), population)

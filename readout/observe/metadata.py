@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from contracts.releases.history import newest_records
+from contracts.releases.step_log import newest_records
 from contracts.releases.steps import Step
 from signals.answers import QuestionAnswer, read_answers
 from signals.signal import Signal

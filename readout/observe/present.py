@@ -27,21 +27,21 @@ from sinks.pipeline_health import PipelineHealth
 from sinks.responder_presence import read_presences
 from sinks.retention_record import recorded_policy
 from sinks.storage import open_storage
-from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.retention_needs import find_shortfalls
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.experiments.retention_needs import find_shortfalls
 from unit_metrics.tasks.reader import SnapshotReader
 
 _TESTING_STATES: Final = frozenset({"internal", "canary", "ab"})
 
 
 def add_present(
-    observed: ObservedRelease, reader: SnapshotReader, history: ExperimentHistory, metadata: FlagMetadata
+    observed: ObservedRelease, reader: SnapshotReader, experiment: FlagExperiment, metadata: FlagMetadata
 ) -> ObservedRelease:
     """Return a comparison with the present of its flag. The reader may have only the latest records."""
     storage = open_storage(reader.whole.location)
     now = observed.refreshed_at or observed.as_of
-    gates = current_results(storage, history.contract)
-    early_traffic = [*find_early_traffic(reader, history)]
+    gates = current_results(storage, experiment.contract)
+    early_traffic = [*find_early_traffic(reader, experiment)]
     health = HealthReader(storage).read(to_microseconds(now))
     problem = health.hold_of(observed.flag_key)
     observed = replace(observed, gates=gates, early_traffic=early_traffic, pipeline_problem=problem)
@@ -49,22 +49,22 @@ def add_present(
     if observed.is_superseded:
         releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
         by_key = {release.experiment_key: release for release in releases}
-        return replace(observed, ended=by_key.get(history.contract.experiment_key))
+        return replace(observed, ended=by_key.get(experiment.contract.experiment_key))
     if observed.imported:
         return observed
-    return _add_running_state(observed, reader, history, metadata, health)
+    return _add_running_state(observed, reader, experiment, metadata, health)
 
 
 def _add_running_state(
     observed: ObservedRelease,
     reader: SnapshotReader,
-    history: ExperimentHistory,
+    experiment: FlagExperiment,
     metadata: FlagMetadata,
     pipeline: PipelineHealth,
 ) -> ObservedRelease:
     """Add what only a running experiment has: its release plan, the last hour, rollbacks and retention warnings."""
     storage = open_storage(reader.whole.location)
-    contract = history.contract
+    contract = experiment.contract
     now = observed.refreshed_at or observed.as_of
     now_us = to_microseconds(now)
     presences = read_presences(storage)
@@ -74,10 +74,10 @@ def _add_running_state(
     file = contract
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
         winner = planned.winner
-        last_step = planned.history.last_taken
+        last_step = planned.step_log.last_taken
         file = planned.file
-        plan = observe_plan(reader, history, planned, metadata.signals, now, earlier=observed.plan)
-        early_traffic = [*find_early_traffic(reader, history, planned.history.last_taken)]
+        plan = observe_plan(reader, experiment, planned, metadata.signals, now, earlier=observed.plan)
+        early_traffic = [*find_early_traffic(reader, experiment, planned.step_log.last_taken)]
         observed = replace(observed, early_traffic=early_traffic)
 
     manifests = reader.whole.snapshot.manifests
@@ -85,7 +85,7 @@ def _add_running_state(
 
     activity = read_activity(storage, contract, now_us)
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
-    rollbacks = rollbacks_in_effect(observed.signals, rollback_records, history.traffic, activity)
+    rollbacks = rollbacks_in_effect(observed.signals, rollback_records, experiment.traffic, activity)
     stopped_at = _rollback_time(rollbacks, last_step)
     health = read_model_health(storage, contract, activity, metadata.reviews, now_us, planned=winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
@@ -93,7 +93,7 @@ def _add_running_state(
     is_unused = not activity.variations and not observed.candidates
     if (health or is_unused) and (winner or not is_testing):
         has_control = False
-    traffic = history.traffic if is_testing and not stopped_at else None
+    traffic = experiment.traffic if is_testing and not stopped_at else None
     protection = protection_of(
         contract, presences, now, activity=activity, has_control=has_control, health=health, traffic=traffic
     )

@@ -16,8 +16,8 @@ from readout.observe.release.timeline import with_present_steps
 from readout.observed import CandidateStats, ObservedRelease
 from sinks.snapshot import list_snapshot
 from sinks.storage import location_of, open_storage
-from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.selection import open_present
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.experiments.selection import open_present
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.reader import LakePart
@@ -28,7 +28,7 @@ _OVERLAP: Final = HOUR
 
 @dataclass(frozen=True, slots=True)
 class ObservedComparison:
-    """The statistics of a readout, with the part of its history that the present builds on."""
+    """The statistics of a readout, with the part of its experiment that the present builds on."""
 
     release: ObservedRelease
     traffic: bytes
@@ -37,12 +37,14 @@ class ObservedComparison:
     last_call: Instant
 
     @classmethod
-    def of(cls, release: ObservedRelease, history: ExperimentHistory) -> Self:
-        rows = history.traffic.rows
+    def of(cls, release: ObservedRelease, experiment: FlagExperiment) -> Self:
+        rows = experiment.traffic.rows
         buffer = pa.BufferOutputStream()
         with pa.ipc.new_stream(buffer, rows.schema) as stream:
             stream.write_table(rows)
-        return cls(release, buffer.getvalue().to_pybytes(), history.covered, int(history.traffic.last.max(initial=0)))
+        return cls(
+            release, buffer.getvalue().to_pybytes(), experiment.covered, int(experiment.traffic.last.max(initial=0))
+        )
 
 
 def refresh_present(lake: str, comparison: ObservedComparison, now: datetime) -> ObservedRelease:
@@ -54,25 +56,25 @@ def refresh_present(lake: str, comparison: ObservedComparison, now: datetime) ->
 
     def attempt() -> ObservedRelease:
         flag = LakePart(location_of(lake), list_snapshot(storage, earlier.flag_key))
-        with open_present(flag, traffic, comparison.covered, since) as (reader, history):
+        with open_present(flag, traffic, comparison.covered, since) as (reader, experiment):
             metadata = FlagMetadata.read(storage, earlier.flag_key)
             observed = replace(
                 earlier,
                 refreshed_at=now.astimezone(UTC),
-                is_outdated=earlier.is_outdated or history.contract.text != earlier.contract,
-                signals=[*observe_signals(reader, history, metadata, to_microseconds(now))],
-                acknowledged=observe_answers(history, metadata),
-                timeline=with_present_steps(earlier.timeline, history, metadata.steps),
-                candidates={name: _with_present_traffic(earlier, name, history) for name in earlier.candidates},
+                is_outdated=earlier.is_outdated or experiment.contract.text != earlier.contract,
+                signals=[*observe_signals(reader, experiment, metadata, to_microseconds(now))],
+                acknowledged=observe_answers(experiment, metadata),
+                timeline=with_present_steps(earlier.timeline, experiment, metadata.steps),
+                candidates={name: _with_present_traffic(earlier, name, experiment) for name in earlier.candidates},
             )
-            return add_present(observed, reader, history, metadata)
+            return add_present(observed, reader, experiment, metadata)
 
     return retry_on_compaction(attempt)
 
 
-def _with_present_traffic(earlier: ObservedRelease, candidate: str, history: ExperimentHistory) -> CandidateStats:
+def _with_present_traffic(earlier: ObservedRelease, candidate: str, experiment: FlagExperiment) -> CandidateStats:
     """Return a candidate's statistics, with whether it and control get traffic now."""
     stats = earlier.candidates[candidate]
-    names = (str(history.contract.control), candidate)
-    is_running = ControlAndCandidate(*(history.is_running(name, earlier.phase, stats.calls.burst) for name in names))
+    names = (str(experiment.contract.control), candidate)
+    is_running = ControlAndCandidate(*(experiment.is_running(name, earlier.phase, stats.calls.burst) for name in names))
     return replace(stats, calls=replace(stats.calls, is_running=is_running))

@@ -16,9 +16,9 @@ from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.measurement import measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
-from unit_metrics.cuped.context import UnitContext
-from unit_metrics.cuped.values import read_histories
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.history.context import UnitContext
+from unit_metrics.history.values import read_histories
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.engine import OpenEngine
 from unit_metrics.tasks.reader import SnapshotReader
@@ -33,12 +33,12 @@ def length_of_rehearsal(contract: Contract) -> Duration:
 def rehearse(lake: str | Path, contract: Contract, open_engine: OpenEngine) -> PlanningInputs | None:
     """Return the figures of control's latest calls under a flag file's metrics; None if it has had no calls."""
 
-    def read(reader: SnapshotReader, history: ExperimentHistory) -> PlanningInputs | None:
+    def read(reader: SnapshotReader, experiment: FlagExperiment) -> PlanningInputs | None:
         length = length_of_rehearsal(contract)
         recent = TimeSpan(reader.flag.snapshot.time_limits[1] - length - contract.history_us, ALL_TIME.until)
         with reader.reopen(TimeSelection([recent])) as days:
-            history = ExperimentHistory.read(days, history.calendar, history.contract, recent)
-            calls = history.traffic.extent(history.traffic.is_variation(contract.control or ""))
+            experiment = FlagExperiment.read(days, experiment.calendar, experiment.contract, recent)
+            calls = experiment.traffic.extent(experiment.traffic.is_variation(contract.control or ""))
             if calls is None:
                 return None
             # Keep about the first half as the units' history. Windows that no unit could finish are ignored.
@@ -46,33 +46,33 @@ def rehearse(lake: str | Path, contract: Contract, open_engine: OpenEngine) -> P
             window = max((window for window in windows if window + DAY < calls.length), default=calls.length)
             for_history = max(calls.length - window - DAY, 0) // 2
             start = max(calls.until - length, calls.since + for_history)
-            return _measure_control(days, _as_test(history, start), TimeSpan(start, calls.until))
+            return _measure_control(days, _as_test(experiment, start), TimeSpan(start, calls.until))
 
     return read_experiment(lake, contract.flag_key, read, newer=contract, open_engine=open_engine)
 
 
-def _as_test(history: ExperimentHistory, start: Instant) -> ExperimentHistory:
-    """Return the history of an A/B test that began at a time, whichever experiment its calls were read under."""
-    key = history.contract.experiment_key
+def _as_test(experiment: FlagExperiment, start: Instant) -> FlagExperiment:
+    """Return an A/B test that began at a time, whichever experiment its calls were read under."""
+    key = experiment.contract.experiment_key
     versions = [
-        version._replace(contract=replace(version.contract, experiment_key=key)) for version in history.versions
+        version._replace(contract=replace(version.contract, experiment_key=key)) for version in experiment.versions
     ]
-    return replace(history, versions=versions, contract=replace(history.contract, states=(("ab", start),)))
+    return replace(experiment, versions=versions, contract=replace(experiment.contract, states=(("ab", start),)))
 
 
-def _measure_control(reader: SnapshotReader, history: ExperimentHistory, test: TimeSpan) -> PlanningInputs:
-    contract = history.contract
+def _measure_control(reader: SnapshotReader, experiment: FlagExperiment, test: TimeSpan) -> PlanningInputs:
+    contract = experiment.contract
     control = contract.control or ""
     histories = read_histories(reader, contract, test.since)
     population = ExperimentPopulation(
-        reader, history, "ab", control, is_phase_only=True, context=UnitContext(histories)
+        reader, experiment, "ab", control, is_phase_only=True, context=UnitContext(histories)
     )
 
     def cohort_of(unit: str | None) -> Cohort:
         """Return control against itself."""
         units = population.entries(0, unit).units(control, PHASE_SCOPE)
         names = ControlAndCandidate(control, control)
-        return Cohort(history, population.horizon, names, ControlAndCandidate(units, units))
+        return Cohort(experiment, population.horizon, names, ControlAndCandidate(units, units))
 
     cohorts = {unit: cohort_of(unit) for unit in {None, *(metric.unit for metric in contract.all_metrics)}}
     samples: dict[str, MetricSample] = {}
@@ -83,8 +83,8 @@ def _measure_control(reader: SnapshotReader, history: ExperimentHistory, test: T
         samples[metric.name] = sampler.pair().control
 
     units = cohorts[None].units.control
-    calls = history.traffic.calls * test.contains(history.traffic.last)
-    share_of_traffic = int(calls[history.traffic.is_variation(control)].sum()) / max(int(calls.sum()), 1)
+    calls = experiment.traffic.calls * test.contains(experiment.traffic.last)
+    share_of_traffic = int(calls[experiment.traffic.is_variation(control)].sum()) / max(int(calls.sum()), 1)
     return PlanningInputs(
         summaries={name: sample.adjusted for name, sample in samples.items() if sample.adjusted and has_events(sample)},
         units={},

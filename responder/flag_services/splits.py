@@ -162,7 +162,7 @@ def interpret_targeting(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit
             excluded += rule.segments
 
     # Users whom the flag file leaves out of the test may try the candidate, until a step excludes them from it.
-    approved = flag.history.split
+    approved = flag.step_log.split
     testers = {*flag.exclusions} - {*approved.included, *approved.excluded}
     split = Split.of(_candidate_share(flag, targeting), {*included} - testers, excluded)
     other_rules_json = json.dumps([other_rules, targeting.conditions], sort_keys=True, default=str)
@@ -226,7 +226,7 @@ def new_seed(flag: PlannedFlag, step: Step, current: ServiceSplit) -> str | None
 
     Otherwise the same users would be in every canary, and carry the effects of one candidate into the next test.
     """
-    is_later_release = any(earlier.experiment_key != step.experiment_key for earlier in flag.history.taken)
+    is_later_release = any(earlier.experiment_key != step.experiment_key for earlier in flag.step_log.taken)
     if not is_later_release or current.served.share or not step.split.share:
         return None
     return SEED_PREFIX + hashlib.sha256(f"{step.flag_key} {step.experiment_key}".encode()).hexdigest()[:12]

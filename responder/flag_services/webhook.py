@@ -38,6 +38,6 @@ class Webhook(HttpService):
             "control": flag.control,
             "candidate": flag.candidate,
             "split": step.split,
-            "previousSplit": flag.history.split_before(step),
+            "previousSplit": flag.step_log.split_before(step),
         }
         self.api.send("POST", "", msgspec.to_builtins(body))

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flag_files.exclusions import AttributeValue
-from contracts.releases.history import ReleaseHistory
 from contracts.releases.plan import Milestone, Stage, StepKind
 from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.step_log import StepLog
 from contracts.releases.steps import ADOPTED, Split, Step
 from readout.release_result import ProposedStep, ReleaseProgress
 from readout.show import release_words as words
@@ -32,7 +32,7 @@ def new_step(  # noqa: PLR0913 - the parts of an approval
 ) -> Step:
     """Return the approval of a release's next step. `readout` is the next step that the readout recommended."""
     file = flag.file
-    number = flag.history.next_number
+    number = flag.step_log.next_number
     earlier = (step.number for step in flag.records if step.experiment_key != file.experiment_key)
     return Step(
         flag_key=file.flag_key,
@@ -61,12 +61,12 @@ def approve(  # noqa: PLR0913 - the parts of an approval
 
 def new_stop(flag: PlannedFlag, now: datetime, *, by: str, why: str | None) -> Step:
     """Return the approval of a stop. It keeps the exclusions for a restart."""
-    return new_step(flag, "stop", _with_pending_exclusions(flag.history).stopped(), now, by=by, why=why)
+    return new_step(flag, "stop", _with_pending_exclusions(flag.step_log).stopped(), now, by=by, why=why)
 
 
 def lost_stop(before: PlannedFlag, after: PlannedFlag) -> Step | None:
     """Return the stop that a restore of the lake has removed from a flag's log, as a new approval."""
-    stop = before.history.stop
+    stop = before.step_log.stop
     if stop is None or any(step.kind == "stop" and step.approved_at >= stop.approved_at for step in after.records):
         return None
     again = new_stop(after, stop.approved_at, by=stop.by, why=stop.why)
@@ -81,21 +81,21 @@ def adoption(flag: PlannedFlag, split: Split, now: datetime, *, by: str, why: st
 
     A share below the A/B test's is a canary, unless it reduces a running test. Raises StepNotPossible.
     """
-    history = flag.history
+    step_log = flag.step_log
     if not split.serves_candidate:
         raise StepNotPossible("nobody has the candidate; use evidence release advance, or evidence release stop")
-    if history.finish and split.share < 1:
+    if step_log.finish and split.share < 1:
         raise StepNotPossible("the release is finished; begin the next one with evidence release next")
-    if split == history.split == history.allowed and not history.is_stopped:
+    if split == step_log.split == step_log.allowed and not step_log.is_stopped:
         raise StepNotPossible("the flag already has the split of the release; see: evidence release status")
 
     stage: Stage = "canary" if split.share else "internal"
-    is_reduced_test = history.stage == "ab" and not history.is_stopped and split.share > flag.plan.canary
+    is_reduced_test = step_log.stage == "ab" and not step_log.is_stopped and split.share > flag.plan.canary
     if split.share == 1:
         stage = "expand"
     elif flag.plan.test and (split.share >= flag.file.allocation[flag.candidate] or is_reduced_test):
         stage = "ab"
-    only_excludes = not history.is_stopped and history.split != split == history.split.without(split.excluded)
+    only_excludes = not step_log.is_stopped and step_log.split != split == step_log.split.without(split.excluded)
     step = new_step(flag, "exclude" if only_excludes else stage, split, now, by=by, why=why)
     return step.settled("applied", now, ADOPTED)
 
@@ -113,18 +113,18 @@ def confirmation(flag: PlannedFlag, now: datetime, *, by: str, why: str) -> Step
 
     Raises StepNotPossible.
     """
-    history = flag.history
-    if history.pending or history.state == "stopping":
+    step_log = flag.step_log
+    if step_log.pending or step_log.state == "stopping":
         raise StepNotPossible("a step is not applied or verified yet; see: evidence release status")
-    if history.state == "not_started":
+    if step_log.state == "not_started":
         raise StepNotPossible("the release has not begun; approve its first step with evidence release advance")
 
-    kind: StepKind = history.stage or "stop"
-    if history.state == "stopped":
+    kind: StepKind = step_log.stage or "stop"
+    if step_log.state == "stopped":
         kind = "stop"
-    elif history.state == "finished":
+    elif step_log.state == "finished":
         kind = "finish"
-    step = replace(new_step(flag, kind, history.split, now, by=by, why=why), signal_id=None)
+    step = replace(new_step(flag, kind, step_log.split, now, by=by, why=why), signal_id=None)
     return step.settled("applied" if step.stage else "verified", now, ADOPTED)
 
 
@@ -152,44 +152,44 @@ def step_to_advance(progress: ReleaseProgress, stage: Milestone | None, why: str
 
 def split_without(flag: PlannedFlag, segments: Sequence[AttributeValue]) -> Split:
     """Return the split that excludes more segments. Raises StepNotPossible, or SettingsError for a wrong attribute."""
-    history = flag.history
+    step_log = flag.step_log
     recorded_attributes = flag.file.attributes
     for segment in segments:
         if recorded_attributes is not None and segment.attribute not in recorded_attributes:
             raise SettingsError(f"{segment.attribute!r} is not in experiment.attributes; add it there, or correct it")
-    if history.finish:
+    if step_log.finish:
         raise StepNotPossible(
             "the release is finished, so it has no other route for the segment; change the flag by hand"
         )
-    if history.is_stopped or not history.split.serves_candidate:
+    if step_log.is_stopped or not step_log.split.serves_candidate:
         raise StepNotPossible("nobody has the candidate; add the segment to the flag file's exclusions instead")
-    if history.pending and history.pending.status == "applying":
-        raise StepNotPossible(f"step {history.pending.position} is being applied; try again in a moment")
+    if step_log.pending and step_log.pending.status == "applying":
+        raise StepNotPossible(f"step {step_log.pending.position} is being applied; try again in a moment")
 
-    split = _with_pending_exclusions(history).without([*segments, *flag.exclusions])
-    if split == history.split:
+    split = _with_pending_exclusions(step_log).without([*segments, *flag.exclusions])
+    if split == step_log.split:
         raise StepNotPossible(f"{' and '.join(map(str, segments))} is excluded already")
     if not split.serves_candidate:
         raise StepNotPossible("that would leave nobody with the candidate; use: evidence release stop")
     return split
 
 
-def verify_by_traffic(history: ReleaseHistory, progress: ReleaseProgress, now: datetime) -> Step | None:
+def verify_by_traffic(step_log: StepLog, progress: ReleaseProgress, now: datetime) -> Step | None:
     """Return a `verified` record if the traffic now shows the split of the pending or the applied step; else None.
 
     A step that is still pending was applied by hand. It counts from the time at which the traffic shows it.
     """
-    pending = history.pending
+    pending = step_log.pending
     if pending and progress.pending_traffic and progress.pending_traffic.status == "shown":
         return replace(pending.settled("verified", now, "Set by hand."), since=progress.pending_traffic.since)
 
-    current = history.current
+    current = step_log.current
     is_awaiting_traffic = not pending and current and current.status == "applied"
     if current and is_awaiting_traffic and progress.traffic and progress.traffic.status == "shown":
         return replace(current, status="verified")
     return None
 
 
-def _with_pending_exclusions(history: ReleaseHistory) -> Split:
+def _with_pending_exclusions(step_log: StepLog) -> Split:
     """Return the split on which a new step builds. It replaces a pending step, so it keeps that step's exclusions."""
-    return history.split.without(history.pending.split.excluded if history.pending else ())
+    return step_log.split.without(step_log.pending.split.excluded if step_log.pending else ())

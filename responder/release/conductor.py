@@ -121,7 +121,7 @@ class ReleaseConductor:
         with self._failures.attempt(f"follow the release of {flag_key}"):
             self._conduct(visit, clock)
 
-        last = visit.flag.history.last
+        last = visit.flag.step_log.last
         age = clock() - (last.approved_us if last else 0)
         routine_interval = min(max(flag_count * _TIME_PER_FLAG, _MIN_ROUTINE_INTERVAL), MINUTE)
         visit.next_at = clock() + min(age // 4, routine_interval)
@@ -138,7 +138,7 @@ class ReleaseConductor:
                 continue
 
             step = decide(situation)
-            if step is None or step.number == flag.history.next_number:  # the last step has got as far as it can
+            if step is None or step.number == flag.step_log.next_number:  # the last step has got as far as it can
                 self._send(situation, filter(None, [step_notice(situation)]))
             if step is None:
                 self._report(visit, situation)
@@ -207,7 +207,7 @@ class ReleaseConductor:
         ongoing = {f"{root}/{subject}" for subject in subjects}
         self._outbox.resolve(f"{root}/{problems_directory(flag_key)}", ongoing, situation.now)
 
-        last_step = situation.history.last_taken
+        last_step = situation.step_log.last_taken
         unseen_since = max(situation.now - HOUR, last_step.settled_us if last_step else 0)
         self._outbox.resolve(
             f"{root}/{findings_directory(flag_key)}", ongoing, situation.now, unseen_since=unseen_since

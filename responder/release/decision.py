@@ -39,13 +39,13 @@ def decide(situation: ReleaseSituation) -> Step | None:
 
     After adding a record that is `applying`, the caller sets its split.
     """
-    history = situation.history
-    pending = history.pending
+    step_log = situation.step_log
+    pending = step_log.pending
     if situation.awaits_rollback:
         return None
     if pending and (service := situation.service.split) and service.has_taken(situation.flag, pending):
         return applied_record(pending, service, situation.timestamp)
-    if not history.is_control_retired and (stop := _take_back(situation) or _stop_unapproved(situation)):
+    if not step_log.is_control_retired and (stop := _take_back(situation) or _stop_unapproved(situation)):
         return stop
 
     record = _continue_step(situation, pending) if pending else _verify(situation)
@@ -69,14 +69,14 @@ def applied_record(step: Step, service: ServiceSplit | None, now: datetime) -> S
 def _take_back(situation: ReleaseSituation) -> Step | None:
     """Return a stop if a split that a responder has set gives the candidate to more users than are allowed now."""
     flag = situation.flag
-    history = situation.history
+    step_log = situation.step_log
     service = situation.service.split
     if not situation.sets_splits:
         return None
 
     # The approval was for another route. Version 0.6.0 allowed that, and an upgrade must not move users.
-    last = history.last_taken
-    if last and last.terms and not last.is_legacy and last.split.serves_candidate and not history.covers(last):
+    last = step_log.last_taken
+    if last and last.terms and not last.is_legacy and last.split.serves_candidate and not step_log.covers(last):
         is_still_set = service is None or (situation.service_exceeds and not service.served.exceeds(last.split))
         if is_still_set and _runs_another_route(flag, last.terms):
             why = f"Step {last.position} was approved for another route of {flag.candidate}"
@@ -84,8 +84,8 @@ def _take_back(situation: ReleaseSituation) -> Step | None:
             return replace(stop, experiment_key=last.experiment_key, terms=last.terms)  # it ends that route's attempt
 
     # A write has reached the service after it was given up.
-    for step in history.unconfirmed_writes if situation.has_excess else ():
-        if service is None or service.serves(step.split) or service.serves(step.split.without(history.split.excluded)):
+    for step in step_log.unconfirmed_writes if situation.has_excess else ():
+        if service is None or service.serves(step.split) or service.serves(step.split.without(step_log.split.excluded)):
             why = f"A change of step {step.position} has reached the flag too late"
             return new_stop(flag, situation.timestamp, by=BY_RESPONDER, why=why)
     return None
@@ -108,7 +108,7 @@ def _runs_another_route(flag: PlannedFlag, approved: StepTerms) -> bool:
 
 def _stop_unapproved(situation: ReleaseSituation) -> Step | None:
     """Return the plan's automatic stop, if unapproved users get a candidate that was stopped, or that is harmful."""
-    stop = situation.history.stop
+    stop = situation.step_log.stop
     is_known_as_bad = (stop and not stop.is_legacy) or situation.recommendation == "roll_back"
     would_change_flag = situation.served is None or situation.served.serves_candidate
     if situation.has_excess and is_known_as_bad and would_change_flag and "stop" in situation.flag.plan.automatic:
@@ -122,7 +122,7 @@ def _verify(situation: ReleaseSituation) -> Step | None:
     progress = situation.progress
     if progress is None or situation.has_excess:
         return None
-    return verify_by_traffic(situation.history, progress, situation.timestamp)
+    return verify_by_traffic(situation.step_log, progress, situation.timestamp)
 
 
 def _approve_automatically(situation: ReleaseSituation) -> Step | None:
@@ -163,14 +163,14 @@ def _needs_readout(situation: ReleaseSituation, step: Step) -> bool:
     """Return whether a step waits for the lake. Every stage does, except a fresh order to undo a rollback."""
     is_urgent = situation.traffic.failing
     is_restart = step.kind == ("canary" if step.returns_to else situation.flag.next_stage)
-    undoes_rollback = situation.history.is_stopped and step.why and (is_urgent or not is_restart)
+    undoes_rollback = situation.step_log.is_stopped and step.why and (is_urgent or not is_restart)
     return step.stage is not None and not (undoes_rollback and situation.now < step.approved_us + _MAX_RETRY_PAUSE)
 
 
 def _objection(situation: ReleaseSituation, step: Step) -> str | None:
     """Return why an approved stage must be dropped; None if there is no reason so far."""
-    history = situation.history
-    is_for_this_release = history.covers(step) and step.experiment_key == history.experiment_key
+    step_log = situation.step_log
+    is_for_this_release = step_log.covers(step) and step.experiment_key == step_log.experiment_key
     # A person who sets the split by hand may take days, so only an edit of the candidate drops such a step.
     is_edited = step.version != situation.flag.file.version if situation.sets_splits else not is_for_this_release
     needs_readout = _needs_readout(situation, step)
@@ -199,7 +199,7 @@ def _readout_objection(situation: ReleaseSituation, step: Step, progress: Releas
         return "The candidate has shown other harm than failures, so it needs a new test."
 
     # A restored lake may have the approval of a start, but lack the stop that followed it.
-    is_start = not situation.history.split.serves_candidate
+    is_start = not situation.step_log.split.serves_candidate
     seen_at = None if progress.candidate in progress.resumed else progress.candidate_seen_at
     has_run_since = is_start and seen_at and seen_at > step.approved_at
     has_fresh_reason = step.why and situation.now < step.approved_us + situation.max_pending_time

@@ -43,8 +43,8 @@ class ReleaseDesk:
 
         file = store.load(published.version)
         has_target = last.rollback_target in file.variations and last.rollback_target not in file.flag.retired
-        is_frozen = last.history.current and last.contract().states[0] in file.states
-        is_replaced = last.candidate in file.flag.retired and not last.history.split.serves_candidate
+        is_frozen = last.step_log.current and last.contract().states[0] in file.states
+        is_replaced = last.candidate in file.flag.retired and not last.step_log.split.serves_candidate
         if has_target and not is_frozen and not is_replaced:
             return last
         return self.read()
@@ -68,9 +68,9 @@ class ReleaseDesk:
             keep_readout(self.storage, step, readout)
         while not ContractStore(self.storage).steps.append(step, flag.records):
             # Another writer was first. Try again if its record has not added, taken or abandoned a step.
-            known_steps = flag.history.steps
+            known_steps = flag.step_log.steps
             flag = self.read()
-            if not flag.history.has_same_outcomes(known_steps):
+            if not flag.step_log.has_same_outcomes(known_steps):
                 raise StepNotPossible("the release has just taken another step, so nothing was recorded; look again")
 
     def stop(self, now: datetime, by: str, why: str | None) -> Step:
@@ -80,7 +80,7 @@ class ReleaseDesk:
             if flag.rollback_target == flag.candidate:
                 fix = "name an emergency route in rollback.defaultVariation, or change the flag by hand"
                 raise StepNotPossible(f"{flag.control} is retired, so a rollback has no route to serve; {fix}")
-            stop = flag.history.stop
+            stop = flag.step_log.stop
             if stop and stop.is_pending and not stop.detail:
                 return stop
             step = new_stop(flag, now, by=by, why=why)

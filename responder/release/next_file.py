@@ -48,13 +48,13 @@ def next_flag_file(flag: PlannedFlag, request: NextRelease) -> Contract:
     winner = flag.winner
     if winner is None:
         fix = f"wait until all users have the candidate, or run {command('stop', flag.file.flag_key)}"
-        if not flag.history.steps:
+        if not flag.step_log.steps:
             fix = "edit its candidate in the flag file instead"
         raise StepNotPossible(f"the release {flag.file.experiment_key} has not ended; {fix}")
 
     yaml = _with_next_roles(flag.file, winner, request, flag.records)
     # The flag keeps its rules for excluded segments, so the next analysis must leave them out too.
-    excluded = [segment for segment in flag.history.split.excluded if segment not in flag.file.exclusions]
+    excluded = [segment for segment in flag.step_log.split.excluded if segment not in flag.file.exclusions]
     add_exclusions(yaml.content, excluded)
 
     changes = _plan_changes(flag, request.plan or {})

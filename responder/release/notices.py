@@ -51,14 +51,14 @@ def findings_directory(flag_key: str) -> str:
 
 def awaited_steps(situation: ReleaseSituation) -> list[str]:
     """Return the subjects of the steps that are not taken yet: the next step, and a pending step."""
-    history = situation.history
-    numbers = [history.next_number, *([history.pending.number] if history.pending else [])]
+    step_log = situation.step_log
+    numbers = [step_log.next_number, *([step_log.pending.number] if step_log.pending else [])]
     return [_step_subject(situation.flag.file.flag_key, number) for number in numbers]
 
 
 def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
     """Return the notice about the flag's last step: its result, or that it must be applied by hand."""
-    step = situation.history.last
+    step = situation.step_log.last
     if step is None or step.kind == "stop":  # its rollback reports a stop
         return None
 
@@ -69,7 +69,7 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
             f"The flag serves {words.describe_split(step.split, step.candidate)}.",
             release_steps.describe_approval(step),
         ]
-        if step.kind == "finish" and situation.history.finish:
+        if step.kind == "finish" and situation.step_log.finish:
             lines[0] = describe_cleanup(situation.flag, situation.service.audiences)
         return ReleaseNotice(name, f"{release_steps.describe_outcome(step)}: {step.flag_key}", lines)
     # If the plan's approval is dropped, the plan approves the step again when it is due.
@@ -78,7 +78,7 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
             f"{action}: {step.detail}",
             f"The flag is unchanged. To try again, approve the step anew: see {command('status', step.flag_key)}.",
         ]
-        subject = _step_subject(step.flag_key, situation.history.next_number)
+        subject = _step_subject(step.flag_key, situation.step_log.next_number)
         return ReleaseNotice(
             f"{name}-{step.status}", f"Step not taken: {step.flag_key}", lines, subject, step.kind in REDUCTIONS
         )
@@ -95,7 +95,7 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
 def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProblem]) -> Iterator[ReleaseNotice]:
     """Yield a notice for each problem, and for a step that awaits approval."""
     file = situation.flag.file
-    history = situation.history
+    step_log = situation.step_log
     for problem in problems:
         variation = problem.variation or situation.flag.candidate
         is_in_flag = variation in situation.unapproved_audiences
@@ -107,7 +107,7 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
         if problem.code in {"unapproved", "rollback_failing", "traffic"} and not is_in_flag:
             name = f"{findings_directory(file.flag_key)}/{problem.code}-{log_id(variation)}"
         title = _PROBLEM_TITLES.get(problem.code) or release_steps.unapproved_headline(problem)
-        is_late_reduction = problem.code == "overdue" and history.pending and history.pending.kind in REDUCTIONS
+        is_late_reduction = problem.code == "overdue" and step_log.pending and step_log.pending.kind in REDUCTIONS
         is_urgent = problem.code in _URGENT_PROBLEMS or bool(is_late_reduction)
         yield ReleaseNotice(name, f"{title}: {file.flag_key}", [problem.text, problem.fix], name, is_urgent)
 
@@ -124,8 +124,8 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
             lines.append(
                 f"Or go ahead anyway: {words.approval_command(file.flag_key, progress.next_stage)} --why REASON"
             )
-        name = _name(file.flag_key, file.experiment_key, f"{history.next_number}-{step.kind}")
-        subject = _step_subject(file.flag_key, history.next_number)
+        name = _name(file.flag_key, file.experiment_key, f"{step_log.next_number}-{step.kind}")
+        subject = _step_subject(file.flag_key, step_log.next_number)
         # A signal pages by itself. A restart or the next stage can wait, and so can the stop of a harmless loser.
         is_urgent = situation.recommendation in {"roll_back", "exclude_segment"} and not situation.has_open_signal
         yield ReleaseNotice(

@@ -10,9 +10,9 @@ from typing import Final
 from contracts.durations import MINUTE
 from contracts.flag_files.model_names import model_name_fix
 from contracts.releases.commands import command
-from contracts.releases.history import last_stage_step
 from contracts.releases.plan import REDUCTIONS
 from contracts.releases.planned_flags import describe_route
+from contracts.releases.step_log import last_stage_step
 from contracts.releases.steps import Split, Step
 from contracts.times import to_datetime
 from readout.decide.explain.release_steps import WITHDRAWN
@@ -56,13 +56,13 @@ def _missing_stop(situation: ReleaseSituation) -> ReleaseProblem | None:
         return None
     key = situation.flag.file.flag_key
     text = f"The lake has lost the stop of {moment(to_datetime(situation.stopped_at))} UTC, as after a restore."
-    go_on = "adopt" if situation.history.split.serves_candidate else "advance"
+    go_on = "adopt" if situation.step_log.split.serves_candidate else "advance"
     fix = f"Repeat it ({command('stop', key)}), or go on ({command(f'{go_on} --why REASON', key)})."
     return ReleaseProblem("stop_missing", text, fix)
 
 
 def _failing_rollback(situation: ReleaseSituation) -> ReleaseProblem | None:
-    reached = last_stage_step(situation.history.last_attempt)
+    reached = last_stage_step(situation.step_log.last_attempt)
     if not situation.traffic.failing or reached is None:
         return None
     text = f"Since the rollback, most requests of {join_names(situation.traffic.failing)} fail."
@@ -71,11 +71,11 @@ def _failing_rollback(situation: ReleaseSituation) -> ReleaseProblem | None:
 
 
 def _unapproved_candidate(situation: ReleaseSituation) -> ReleaseProblem | None:
-    history = situation.history
-    if history.stop and history.stop.is_pending and not history.stop.detail:  # its first attempt is under way
+    step_log = situation.step_log
+    if step_log.stop and step_log.stop.is_pending and not step_log.stop.detail:  # its first attempt is under way
         return None
     flag_key = situation.flag.file.flag_key
-    approval = f"Its route is approved for {history.allowed}."
+    approval = f"Its route is approved for {step_log.allowed}."
     candidate = situation.flag.candidate
     if audience := situation.unapproved_audiences.get(candidate):
         text = f"The flag serves the candidate to {_describe_audience(audience)}. {approval}"
@@ -96,7 +96,7 @@ def _unapproved_routes(situation: ReleaseSituation) -> Iterator[ReleaseProblem]:
     for name in sorted({*audiences, *situation.unapproved_traffic} - {flag.candidate}):
         route = describe_route(flag.file, name)
         if name == flag.control and flag.retired != name:
-            approval = "advance" if situation.history.state == "not_started" else "adopt --why REASON"
+            approval = "advance" if situation.step_log.state == "not_started" else "adopt --why REASON"
             text = f"The flag file makes {route} the control, but no step has approved that route."
             fix = (
                 f"Revert the edit and test the route in a release, or keep it: {command(approval, flag.file.flag_key)}"
@@ -115,7 +115,7 @@ def _unapproved_routes(situation: ReleaseSituation) -> Iterator[ReleaseProblem]:
 def _replaced_models(situation: ReleaseSituation) -> Iterator[ReleaseProblem]:
     """Yield a problem for each variation that runs another model than a step has approved."""
     flag = situation.flag
-    if not flag.history.taken:
+    if not flag.step_log.taken:
         return
     for name, model in sorted(situation.traffic.replacements.items()):
         text = f"The exposures of {describe_route(flag.file, name)} show the model {model}, which no step has approved."
@@ -129,30 +129,30 @@ def _describe_audience(audience: Split) -> str:
 def _halt(situation: ReleaseSituation) -> ReleaseProblem | None:
     """Return the problem that the flag is not as the release has left it."""
     flag = situation.flag
-    history = situation.history
-    if history.pending or situation.awaits_rollback or situation.has_open_signal:  # the change may be our own
+    step_log = situation.step_log
+    if step_log.pending or situation.awaits_rollback or situation.has_open_signal:  # the change may be our own
         return None
     if situation.service.refusal:
         # The flag of a complete release may have been cleaned up.
-        is_complete = history.finish or (flag.next_stage is None and not history.split.excluded)
+        is_complete = step_log.finish or (flag.next_stage is None and not step_log.split.excluded)
         fix = "Until that is corrected, the release takes no step, and only the traffic shows who gets the candidate."
         return None if is_complete else ReleaseProblem("halted", sentence(situation.service.refusal), fix)
 
-    has_users = history.split.serves_candidate or (situation.served and situation.served.serves_candidate)
+    has_users = step_log.split.serves_candidate or (situation.served and situation.served.serves_candidate)
     takeover = situation.describe_takeover(None)
     if takeover and has_users:
         return ReleaseProblem("halted", sentence(takeover), _adopt_or_stop(flag.file.flag_key))
-    if takeover and history.state == "not_started":
+    if takeover and step_log.state == "not_started":
         return ReleaseProblem("halted", sentence(takeover), "The release waits until you turn the flag on.")
     return None
 
 
 def _differing_traffic(situation: ReleaseSituation) -> ReleaseProblem | None:
-    step = situation.history.current
+    step = situation.step_log.current
     traffic = situation.progress.traffic if situation.progress else None
     if step is None or situation.now < step.since_us + PROPAGATION_TIME:
         return None
-    if traffic is None or traffic.status != "differs" or situation.history.pending:
+    if traffic is None or traffic.status != "differs" or situation.step_log.pending:
         return None
     if situation.readout and situation.readout.result.silence:  # the guard chain reports it
         return None
@@ -162,8 +162,8 @@ def _differing_traffic(situation: ReleaseSituation) -> ReleaseProblem | None:
 
 
 def _overdue_step(situation: ReleaseSituation) -> ReleaseProblem | None:
-    step = situation.history.pending
-    since = situation.history.pending_since
+    step = situation.step_log.pending
+    since = situation.step_log.pending_since
     if step is None or since is None:
         return None
 
@@ -205,7 +205,7 @@ def _stalled_stage(situation: ReleaseSituation) -> ReleaseProblem | None:
 
 def _withdrawal(situation: ReleaseSituation) -> ReleaseProblem | None:
     flag = situation.flag
-    if not situation.is_withdrawn or situation.history.state != "running":
+    if not situation.is_withdrawn or situation.step_log.state != "running":
         return None
     return ReleaseProblem("withdrawn", WITHDRAWN, f"Restore the file, or run: {command('stop', flag.file.flag_key)}")
 

@@ -32,7 +32,7 @@ class RelapseRecorder:
         relapse = next(
             (problem for problem in problems if problem.code == "unapproved" and not problem.variation), None
         )
-        stop = situation.history.stop
+        stop = situation.step_log.stop
         if stop is None or stop.status != "verified" or (relapse is None and flag_key in self._settled):
             return
 

@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from contracts.durations import MINUTE, Duration, Instant
-from contracts.releases.history import ReleaseHistory
 from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.step_log import StepLog
 from contracts.releases.steps import BY_PLAN, NOBODY, Split, Step
 from contracts.times import to_datetime
 from operations.readout_jobs.schedule import ScheduledReadout
@@ -84,17 +84,17 @@ class ReleaseSituation:
     @property
     def awaits_rollback(self) -> bool:
         """Whether the release is stopping, and no later step is pending."""
-        return self.history.state == "stopping" and self.history.pending in {None, self.history.stop}
+        return self.step_log.state == "stopping" and self.step_log.pending in {None, self.step_log.stop}
 
     @property
     def is_stop_missing(self) -> bool:
         """Whether a restore has removed a stop from the log, and no person has decided since."""
-        decisions = (step for step in self.history.all_steps if step.kind == "stop" or step.by != BY_PLAN)
+        decisions = (step for step in self.step_log.all_steps if step.kind == "stop" or step.by != BY_PLAN)
         return self.stopped_at > max((step.approved_us for step in decisions), default=0)
 
     @property
-    def history(self) -> ReleaseHistory:
-        return self.flag.history
+    def step_log(self) -> StepLog:
+        return self.flag.step_log
 
     @property
     def served(self) -> Split | None:
@@ -140,7 +140,7 @@ class ReleaseSituation:
     def progress(self) -> ReleaseProgress | None:
         """The readout's view of the release, if it is about the same flag file and the same steps."""
         progress = self.readout.result.release if self.readout else None
-        if progress and progress.version == self.flag.file.version and self.history.has_same_outcomes(progress.steps):
+        if progress and progress.version == self.flag.file.version and self.step_log.has_same_outcomes(progress.steps):
             return progress
         return None
 
@@ -188,9 +188,9 @@ class ReleaseSituation:
         if service is None:
             return None
 
-        history = self.history
-        is_exclusion = history.pending and history.pending.kind == "exclude"
-        before = history.allowed if is_exclusion else history.split  # an exclusion outlasts a new experiment key
+        step_log = self.step_log
+        is_exclusion = step_log.pending and step_log.pending.kind == "exclude"
+        before = step_log.allowed if is_exclusion else step_log.split  # an exclusion outlasts a new experiment key
         after = next_split or before
         if before.serves_candidate:
             applied_so_far = before.without({*after.excluded} & {*service.split.excluded})
@@ -199,8 +199,8 @@ class ReleaseSituation:
             return f"the flag should serve the candidate to {before}, but {service}"
 
         # A rollback that had to turn the flag off has left the candidate in its split.
-        is_off_by_rollback = history.is_stopped and service.split.serves_candidate
-        if not service.targeting.is_on and any(step.stage for step in history.taken) and not is_off_by_rollback:
+        is_off_by_rollback = step_log.is_stopped and service.split.serves_candidate
+        if not service.targeting.is_on and any(step.stage for step in step_log.taken) and not is_off_by_rollback:
             return "the flag is off, and a step would turn it on for all users"
         if service.served.share in {0, after.share} and {*service.split.included} <= {*after.included}:
             return None
@@ -216,7 +216,7 @@ class ReleaseSituation:
         if audience.share > allowed.share:
             return True
 
-        is_pinned = variation in self.history.controls & flag.former_variations
+        is_pinned = variation in self.step_log.controls & flag.former_variations
         if allowed.serves_candidate or is_pinned:
             return False
 

@@ -6,8 +6,8 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from contracts.durations import Instant
-from contracts.releases.history import ReleaseHistory
 from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.step_log import StepLog
 from contracts.releases.steps import BY_RESPONDER, WRITE_TIME, Step
 from contracts.times import to_datetime
 from readout.format import sentence
@@ -19,8 +19,8 @@ from signals.signal import Signal
 
 def stop_in_force(flag: PlannedFlag | None) -> Step | None:
     """Return the stop that a rollback must follow; None once a later step is pending."""
-    stop = flag.history.stop if flag else None
-    return stop if flag and stop and stop.signal_id and flag.history.pending in {None, stop} else None
+    stop = flag.step_log.stop if flag else None
+    return stop if flag and stop and stop.signal_id and flag.step_log.pending in {None, stop} else None
 
 
 def open_rollback(flag: PlannedFlag, stop: Step, recommendation: NextStep | None) -> Rollback:
@@ -37,7 +37,7 @@ def open_rollback(flag: PlannedFlag, stop: Step, recommendation: NextStep | None
         experiment_key=stop.experiment_key,
         variation=(stop.terms or flag.terms).candidate,
         target=target,
-        opened_at=flag.history.pending_since or stop.approved_us,
+        opened_at=flag.step_log.pending_since or stop.approved_us,
         stop=stop,
     )
 
@@ -66,16 +66,16 @@ def ends_attempt(flag: PlannedFlag | None, signal: Signal) -> bool:
 
 def is_outdated(flag: PlannedFlag | None, signal: Signal) -> bool:
     """Return whether a candidate was stopped and has begun again since a signal."""
-    steps = pairwise(flag.history.taken if flag else ())
+    steps = pairwise(flag.step_log.taken if flag else ())
     return any(before.kind == "stop" and step.stage and signal.time < step.since_us for before, step in steps)
 
 
-def own_changes(history: ReleaseHistory, now: Instant) -> Iterator[tuple[int, int]]:
+def own_changes(step_log: StepLog, now: Instant) -> Iterator[tuple[int, int]]:
     """Yield the start and end of each time span in which a step may have changed the flag.
 
     Unlike a person's edit after a signal, such a change does not block a rollback.
     """
-    for step in history.all_steps:
+    for step in step_log.all_steps:
         if step.is_pending:
             yield step.approved_us, now
         elif step.is_taken:
@@ -92,13 +92,13 @@ def _new_stop(flag: PlannedFlag, rollback: Rollback) -> Step | None:
         return None
 
     signal = rollback.signals[0]
-    history = flag.history
+    step_log = flag.step_log
     if not ends_attempt(flag, signal):
         return None
     # If another stop is in effect, only a restart that was approved before the signal must be dropped.
-    pending = history.pending
+    pending = step_log.pending
     is_restarting = pending and pending.stage and pending.approved_us < signal.time
-    if history.is_stopped and not is_restarting:
+    if step_log.is_stopped and not is_restarting:
         return None
 
     stop = new_stop(flag, to_datetime(signal.time), by=f"the rule {signal.rule}", why=signal.summary)

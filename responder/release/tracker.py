@@ -39,7 +39,7 @@ class ReleaseTracker:
         self._files = files
 
         # A stop must not wait for its flag file.
-        stops = filter(None, (flag.history.stop for flag in self.flags()))
+        stops = filter(None, (flag.step_log.stop for flag in self.flags()))
         self._files_of_stops = {stop.version: _file_of(self._contracts, stop) for stop in stops}
 
     def has_new_steps(self) -> bool:
@@ -56,7 +56,7 @@ class ReleaseTracker:
 
         flag = PlannedFlag(file, self.steps.known(flag_key))
         known = self._flags.get(flag_key)
-        if known == flag:  # it has its history computed
+        if known == flag:  # its step log is computed
             return known
         self._flags[flag_key] = flag
         return flag
@@ -67,7 +67,7 @@ class ReleaseTracker:
 
     def as_stopped(self, flag: PlannedFlag) -> PlannedFlag:
         """Return the flag with the file that its stop was approved under, since an edit may rename variations."""
-        stop = flag.history.stop
+        stop = flag.step_log.stop
         file = self._files_of_stops.get(stop.version) if stop else None
         return PlannedFlag(file, flag.records) if file else flag
 
@@ -95,12 +95,12 @@ def _is_left_open(flag: PlannedFlag, present_file: Contract | None) -> bool:
 
     That is so while it has a pending step or an unverified stop, or may have users for whom the file has no state.
     """
-    history = flag.history
-    if history.pending:
+    step_log = flag.step_log
+    if step_log.pending:
         return True
-    if history.stop and history.state == "stopping":
-        return not history.stop.is_legacy
+    if step_log.stop and step_log.state == "stopping":
+        return not step_log.stop.is_legacy
 
-    may_have_users = history.state == "running" or bool(history.unconfirmed_writes)
+    may_have_users = step_log.state == "running" or bool(step_log.unconfirmed_writes)
     is_run_by_hand = present_file and any(state != "offline" for state, _ in present_file.states)
     return may_have_users and not is_run_by_hand

@@ -39,7 +39,7 @@ class ReleaseTraffic:
     def at_start(cls, flag: PlannedFlag, grace: Duration, now: Instant) -> ReleaseTraffic:
         """Return the state of a responder that has just started, perhaps just after a reduction."""
         counts_from = {}
-        for step in flag.history.taken:
+        for step in flag.step_log.taken:
             reduced = step.control if step.stage else step.candidate
             counts_from[reduced] = max(now, step.settled_us + grace)
         return cls(counts_from, now, flag.granted)
@@ -57,12 +57,12 @@ class ReleaseTraffic:
         reduced = _reduced(self.granted, flag.granted) | _reduced(self.served, served)
         counts_from = {**self.counts_from, **dict.fromkeys(reduced, now + grace)}
 
-        stop = flag.history.stop
-        if stop and flag.history.state == "stopping":  # its rollback watches that variation
+        stop = flag.step_log.stop
+        if stop and flag.step_log.state == "stopping":  # its rollback watches that variation
             counts_from[stop.candidate] = max(counts_from.get(stop.candidate, 0), now + 1)
 
         # Readouts tell old conversations from new users only among the exposures since the last step.
-        if last_step := flag.history.last_taken:
+        if last_step := flag.step_log.last_taken:
             for name in flag.reduced_variations:
                 counts_from[name] = max(counts_from.get(name, self.watched_since), last_step.since_us)
 
@@ -77,7 +77,7 @@ class ReleaseTraffic:
             if allowed.serves_candidate and (model := find_replacement(counted, name)):
                 replacements[name] = model
 
-            is_pinned = name != flag.candidate and name in served and name in flag.history.controls
+            is_pinned = name != flag.candidate and name in served and name in flag.step_log.controls
             if allowed == EVERYONE or is_pinned:
                 continue
             if groups := find_excess(counted, name, allowed, now):
@@ -105,7 +105,7 @@ def _reduced(before: Mapping[str, Split], after: Mapping[str, Split]) -> set[str
 
 def _failing_since_stop(flag: PlannedFlag, units: Sequence[UnitExposure], now: Instant) -> list[str]:
     """Return the other variations that mostly fail, if the last step has stopped the candidate within a day."""
-    stop = flag.history.last_taken
+    stop = flag.step_log.last_taken
     if stop is None or stop.kind != "stop":
         return []
     if stop.candidate != flag.candidate or now - stop.settled_us > DAY:

@@ -2,9 +2,9 @@
 
 from typing import Literal, NamedTuple
 
-from contracts.releases.history import since_resumption
 from contracts.releases.plan import STAGES, Milestone
 from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.step_log import since_resumption
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import describe_approval
 from readout.result import STOP_STEPS, BaseReadout
@@ -24,27 +24,29 @@ def answer_from_log(flag: PlannedFlag, expected: PlannedFlag | str, goal: Milest
     `expected` is the flag file that CI has deployed, or an experiment key.
     """
     key = expected if isinstance(expected, str) else expected.file.experiment_key
-    history = flag.history
-    has_same_key = key == history.experiment_key
+    step_log = flag.step_log
+    has_same_key = key == step_log.experiment_key
     if not has_same_key and any(step.experiment_key == key for step in flag.records):
-        return WaitAnswer("needs_person", f"{history.experiment_key} has replaced {key}; see evidence release history.")
+        return WaitAnswer(
+            "needs_person", f"{step_log.experiment_key} has replaced {key}; see evidence release history."
+        )
     has_same_candidate = isinstance(expected, str) or flag.terms.has_same_candidate(expected.terms)
     if not (has_same_key and has_same_candidate):
         return WaitAnswer("not_yet", f"The workers do not use this flag file of {key} yet.")
 
     # The attempt has only steps for the present route, so an earlier candidate's result does not count.
     # A resumed attempt must reach its stage again.
-    steps = [step for step in since_resumption(history.attempt) if history.covers(step)]
-    stop = next((step for step in reversed(history.steps) if step.kind == "stop"), None)
-    is_stopped = history.is_stopped or flag.winner == flag.control
-    if stop and is_stopped and stop.experiment_key == key and history.covers(stop):
-        is_restarting = history.pending and history.pending.stage
+    steps = [step for step in since_resumption(step_log.attempt) if step_log.covers(step)]
+    stop = next((step for step in reversed(step_log.steps) if step.kind == "stop"), None)
+    is_stopped = step_log.is_stopped or flag.winner == flag.control
+    if stop and is_stopped and stop.experiment_key == key and step_log.covers(stop):
+        is_restarting = step_log.pending and step_log.pending.stage
         return None if is_restarting else WaitAnswer("stopped", f"{key} was stopped. {describe_approval(stop)}")
 
     order = [*STAGES, "finish"]
     reached = [step for step in steps if step.kind in order[order.index(goal) :]]
-    if reached and (history.finish or any(step.status == "verified" for step in steps[steps.index(reached[0]) :])):
-        split = words.describe_split(history.split, history.terms.candidate)
+    if reached and (step_log.finish or any(step.status == "verified" for step in steps[steps.index(reached[0]) :])):
+        split = words.describe_split(step_log.split, step_log.terms.candidate)
         return WaitAnswer("reached", f"{key} has reached {goal}, and now runs with {split}.")
     return None
 

@@ -98,7 +98,7 @@ class ReleaseWitnesses:
             sets_splits=self.policy.splits is not None,
             has_open_signal=self._has_open_signal(flag),
             is_withdrawn=self._is_withdrawn(flag),
-            is_still_exposed=flag.history.stop in failed_stops,
+            is_still_exposed=flag.step_log.stop in failed_stops,
             stopped_at=self.signals.stopped_at.get(flag_key, 0),
         )
 
@@ -156,7 +156,7 @@ class ReleaseWitnesses:
         needed = [since for name, since in excess_since.items() if name in flag.reduced_variations]
 
         current_at = 0
-        step = flag.history.pending or flag.history.current
+        step = flag.step_log.pending or flag.step_log.current
         if step and step.is_pending and step.stage:
             needed.append(step.approved_us)
             current_at = now - MAX_LAKE_LAG

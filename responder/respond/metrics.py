@@ -86,7 +86,7 @@ class ResponderHealth:
     def _release_samples(self) -> Iterator[PrometheusSample]:
         for flag in self.process.tracker.flags():
             flag_key = flag.file.flag_key
-            if step := flag.history.pending:
+            if step := flag.step_log.pending:
                 waited = self.process.clock() - step.approved_us
                 yield "evidence_responder_pending_step_seconds", [flag_key, step.kind], waited / 1e6
             codes = {problem.code for problem in self.process.conductor.problems_of(flag_key)}

@@ -223,7 +223,7 @@ class RollbackLoop:
 
         own_changes = [*self._own_changes.get(signal.flag_key, ())]
         if flag:
-            own_changes += stops.own_changes(flag.history, clock())
+            own_changes += stops.own_changes(flag.step_log, clock())
         request = RollbackRequest(
             signal,
             rollback.target,

@@ -178,7 +178,7 @@ def _read_shares(targeting: Targeting, contract: Contract) -> ServedShares:
 
 def _approved_shares(flag: PlannedFlag) -> ServedShares:
     """Return the shares of a release's last step. A person may already have applied a pending step."""
-    history = flag.history
-    possible = [history.split.share, (history.pending or history).split.share]
+    step_log = flag.step_log
+    possible = [step_log.split.share, (step_log.pending or step_log).split.share]
     shares = {flag.candidate: min(possible), flag.control: 1 - max(possible)}
     return ServedShares("plan", {name: share for name, share in shares.items() if share})

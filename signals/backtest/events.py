@@ -15,7 +15,7 @@ from contracts.flags import Contract
 from contracts.wire.columns import KINDS
 from signals.backtest.store import ObservationStore
 from signals.evaluation.unit_lookups import find_other_requests
-from signals.route_histories import RouteHistories
+from signals.route_baselines import RouteBaselines
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector, OutageDetector, columns_of_all
 from signals.rules.excluded_customers import watchers_of_exclusions
@@ -33,7 +33,7 @@ from sinks.formats.arrays import to_microseconds
 from sinks.snapshot import list_snapshot, take_snapshot
 from sinks.storage import Storage, location_of, open_storage
 from sinks.time_selection import TimeSelection
-from unit_metrics.history.stored_fields import find_stored_since, has_added_fields
+from unit_metrics.experiments.stored_fields import find_stored_since, has_added_fields
 from unit_metrics.kernel.arrays import hash_texts
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.batches import filter_batch
@@ -58,7 +58,7 @@ class BacktestEvents:
     observations: ObservationStore
     known_until: Mapping[str, Instant] = field(default_factory=dict)
     """For each rule that reads warehouse tables, the time up to which the tables are complete."""
-    histories: RouteHistories = field(default_factory=dict)
+    baselines: RouteBaselines = field(default_factory=dict)
     closures: Mapping[str, Closures] = field(default_factory=dict)
     """By rule. See `with_usual_past` for both."""
 

@@ -67,6 +67,6 @@ class Replay:
             max_looks=self.max_looks,
             states=self._states,
             closures=self.closures,
-            histories=self.chunks.events.histories,
+            baselines=self.chunks.events.baselines,
         )
         return Chunk(observations, with_past)

@@ -8,13 +8,13 @@ from typing import Any
 from contracts.durations import HOUR
 from signals.backtest.chunks import RuleChunks
 from signals.backtest.events import BacktestEvents, read_history
-from signals.route_histories import RouteHistories, read_histories, with_accepted_changes
+from signals.route_baselines import RouteBaselines, read_baselines, with_accepted_changes
 from signals.rules.detector import Detector
 from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.rules.route_traffic import RouteTraffic
 from signals.statistics.closures import Closures
-from signals.statistics.usual import LONGEST_PATTERN, RECENT, RouteHistory
+from signals.statistics.usual import LONGEST_PATTERN, RECENT, RouteBaseline
 from signals.store import SignalStore
 from sinks.storage import open_storage
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -42,8 +42,8 @@ def with_usual_past(
         if isinstance(rule, MissingTelemetryDetector)
     }
     gross_harm = next((rule for rule in learners if isinstance(rule, GrossHarmDetector)), None)
-    histories = _route_histories(lake, gross_harm, [before, events], progress) if gross_harm else {}
-    return replace(events, histories=histories, closures=closures)
+    baselines = _route_baselines(lake, gross_harm, [before, events], progress) if gross_harm else {}
+    return replace(events, baselines=baselines, closures=closures)
 
 
 def _closures(detector: MissingTelemetryDetector, events: BacktestEvents) -> Closures:
@@ -54,17 +54,17 @@ def _closures(detector: MissingTelemetryDetector, events: BacktestEvents) -> Clo
     return closures
 
 
-def _route_histories(
+def _route_baselines(
     lake: str | Path, detector: GrossHarmDetector, periods: Sequence[BacktestEvents], progress: Progress
-) -> RouteHistories:
+) -> RouteBaselines:
     """Summarise the hours of each variation in consecutive periods, with the restarts that the lake has."""
     flag_key = detector.contract.flag_key
     storage = open_storage(str(lake))
     signals = SignalStore(storage)
     signals.all(flag_key)
-    stored = with_accepted_changes(read_histories(storage, flag_key), signals.accepted_changes(flag_key))
+    stored = with_accepted_changes(read_baselines(storage, flag_key), signals.accepted_changes(flag_key))
     names = sorted(detector.contract.variations)
-    histories = {name: RouteHistory(restarts=stored.get(name, RouteHistory()).restarts) for name in names}
+    baselines = {name: RouteBaseline(restarts=stored.get(name, RouteBaseline()).restarts) for name in names}
 
     for events in periods:
         chunks = RuleChunks(detector, events)
@@ -73,5 +73,5 @@ def _route_histories(
             calls, time_range = chunks.load(number, detector)
             traffic = RouteTraffic(calls, time_range.since - 2 * HOUR)
             for variation, name in enumerate(names):
-                histories[name] = traffic.extend(histories[name], variation, time_range.until)
-    return histories
+                baselines[name] = traffic.extend(baselines[name], variation, time_range.until)
+    return baselines

@@ -128,7 +128,7 @@ class _SharedSample:
 
 
 @dataclass(slots=True)
-class _HistoryLoad:
+class _PastLoad:
     """New rules that read their history together, one partition after the other."""
 
     size_class: int
@@ -164,7 +164,7 @@ class RecentEvents:
         self._max_lookback = max_lookback
         self._buffers: dict[Detector[Any], _RuleBuffer] = {}
         self._positions: dict[int, ReadPosition] = {}
-        self._loads: list[_HistoryLoad] = []
+        self._loads: list[_PastLoad] = []
         self._generation = 0
         self._is_clustered = is_clustered
         self._partitions = 1
@@ -312,18 +312,18 @@ class RecentEvents:
         return min(detector.lookback, self._max_lookback)
 
 
-def _plan_loads(detectors: Sequence[Detector[Any]], manifests: Sequence[Manifest]) -> list[_HistoryLoad]:
+def _plan_loads(detectors: Sequence[Detector[Any]], manifests: Sequence[Manifest]) -> list[_PastLoad]:
     """Group new rules by the size of their flags' segments. Flags that share segments then read them only once."""
     rows = Counter[str]()
     for manifest in manifests if detectors else ():
         for segment in manifest.segments:
             rows.update(dict.fromkeys(segment.flags, segment.rows))
 
-    loads: dict[int, _HistoryLoad] = {}
+    loads: dict[int, _PastLoad] = {}
     for detector in detectors:
         steps = rows[detector.contract.flag_key] / HISTORY_STEP_ROWS
         size_class = ceil(log(max(steps, 1), 4))
-        loads.setdefault(size_class, _HistoryLoad(size_class)).detectors.append(detector)
+        loads.setdefault(size_class, _PastLoad(size_class)).detectors.append(detector)
     return [*loads.values()]
 
 

@@ -7,7 +7,7 @@ An evaluation has two parts, which may run in different threads. `watch_newest` 
 and looks for outages in the newest minutes. `evaluate_windows` evaluates all rules, for which it may first have to read
 hours of events. It reads those in steps, so a flag that is still loading its history delays no other flag.
 
-Rules need only the events. A rule that fails, or a file of signals or histories that the lake refuses, stops no rule.
+Rules need only the events. A rule that fails, or a file of signals or baselines that the lake refuses, stops no rule.
 """
 
 import logging
@@ -18,15 +18,15 @@ from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from contracts.times import to_datetime
+from signals.evaluation.baselines import BaselineKeeper
 from signals.evaluation.closures import ClosureKeeper
-from signals.evaluation.histories import HistoryKeeper
 from signals.evaluation.new_events import find_offsets
 from signals.evaluation.progress import ReadProgress
 from signals.evaluation.recent import HISTORY_STEP_ROWS, RecentEvents
 from signals.evaluation.unit_lookups import UnitLookups
 from signals.failures import Failures
 from signals.lost_values import is_about_values
-from signals.route_histories import RouteHistories, with_accepted_changes
+from signals.route_baselines import RouteBaselines, with_accepted_changes
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector, OutageDetector, TimeRange
 from signals.rules.episodes import find_signal_changes
@@ -127,7 +127,7 @@ class WindowEvaluator:
         self._recent = RecentEvents(storage, _MAX_EVENTS)
         self._newest = RecentEvents(storage, _MAX_NEWEST_EVENTS, _NEWEST)
         self._lookups = UnitLookups(storage)
-        self._histories = HistoryKeeper(storage)
+        self._baselines = BaselineKeeper(storage)
         self._closures = ClosureKeeper(storage)
         self._unsampled = frozenset[Detector[Any]]()
         """The rules of which `evaluate_windows` has all events in memory."""
@@ -230,7 +230,7 @@ class WindowEvaluator:
             log.info("the rules of %s have loaded its history", flag)
         self.loading = dict.fromkeys(loading_flags, until)
         self.evaluated |= {flag: until for flag in flags if flag not in failures and flag not in self.loading}
-        self.problems = {flag: failures.get(flag) or self._histories.problem(flag) for flag in flags}
+        self.problems = {flag: failures.get(flag) or self._baselines.problem(flag) for flag in flags}
         return bool(failures)
 
     def _check_progress(self, contracts: Sequence[Contract]) -> Generator[Signal, None, list[Manifest]]:
@@ -331,7 +331,7 @@ class WindowEvaluator:
                 delay = detector.lateness(observations, until) if isinstance(detector, MetricThresholdDetector) else 0
                 time_range = TimeRange(since, until, one_in=self._recent.one_in(detector)).earlier(delay)
                 if isinstance(detector, GrossHarmDetector):
-                    time_range = time_range._replace(histories=self._histories_of(detector, observations, time_range))
+                    time_range = time_range._replace(baselines=self._baselines_of(detector, observations, time_range))
                 elif isinstance(detector, MissingTelemetryDetector):
                     time_range = time_range._replace(closures=self._closures.update(detector, observations, time_range))
                 changes = self._find_confirmed_changes(detector, observations, time_range, manifests)
@@ -359,10 +359,10 @@ class WindowEvaluator:
             return find_changes()
         return changes
 
-    def _histories_of(self, detector: GrossHarmDetector, events: Observations, time_range: TimeRange) -> RouteHistories:
+    def _baselines_of(self, detector: GrossHarmDetector, events: Observations, time_range: TimeRange) -> RouteBaselines:
         contract = detector.contract
-        histories = self._histories.update(contract, events, time_range.since - detector.lookback, time_range.until)
-        return with_accepted_changes(histories, self._signals.accepted_changes(contract.flag_key))
+        baselines = self._baselines.update(contract, events, time_range.since - detector.lookback, time_range.until)
+        return with_accepted_changes(baselines, self._signals.accepted_changes(contract.flag_key))
 
     def _find_changes(
         self, detector: Detector[Any], observations: EventArrays, time_range: TimeRange, manifests: Sequence[Manifest]

@@ -22,7 +22,7 @@ from contracts.wire.columns import Kind
 from signals.rules.queries import signal_window_sql
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
 from signals.statistics.closures import Closures
-from signals.statistics.usual import RouteHistory
+from signals.statistics.usual import RouteBaseline
 from signals.statistics.windows import STEP
 from signals.statistics.young_failures import without_young_failures
 from signals.unit_values.observations import EventArrays, Observations, concatenate
@@ -76,7 +76,7 @@ class TimeRange(NamedTuple):
     """The limit on the looks of a comparison with control. In a longer range, only every n-th look is taken."""
     known_since: Instant = 0
     """From when on the events were read, if these are only the newest minutes."""
-    histories: Mapping[str, RouteHistory] = MappingProxyType({})
+    baselines: Mapping[str, RouteBaseline] = MappingProxyType({})
     """The stored past of each variation."""
     open_scopes: Collection[SignalScope] = ()
     """The scopes that have an open signal."""

@@ -23,7 +23,7 @@ from signals.unit_values.observing import observe_rows
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_run_start
 from sinks.responder_presence import WatchedVariation
 from sinks.sql_text import literal
-from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
+from unit_metrics.experiments.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT
 

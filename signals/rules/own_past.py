@@ -27,7 +27,7 @@ from signals.statistics.rollbacks import is_rolled_back
 from signals.statistics.surges import RequestLog
 from signals.statistics.target import target_of
 from signals.statistics.unusual import SPANS, HarmLimit, ValueLog, lasting_means
-from signals.statistics.usual import MIN_HOURS, RouteHistory, UsualRange
+from signals.statistics.usual import MIN_HOURS, RouteBaseline, UsualRange
 from signals.unit_values.requests import as_traffic
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.call_events import CallEvents
@@ -70,10 +70,10 @@ class OwnPastDetector(OutageDetector[GrossHarmRule]):
         return HarmLimit.of_values(usual, setting)
 
     def watch(self, observations: CallEvents, time_range: TimeRange) -> Iterator[RuleSeries]:
-        """Yield the curves for a signal's chart. Signals come from `watch_own_pasts`, which has the histories."""
+        """Yield the curves for a signal's chart. Signals come from `watch_own_pasts`, which has the baselines."""
         traffic = RouteTraffic(observations, time_range.since - self.lookback)
         for name in self.contract.variations:
-            yield _Watch(self, traffic, name, RouteHistory(), time_range).series()
+            yield _Watch(self, traffic, name, RouteBaseline(), time_range).series()
 
     def find_suspects(
         self,
@@ -129,19 +129,19 @@ class OwnPastDetector(OutageDetector[GrossHarmRule]):
 def watch_own_pasts(
     detectors: Sequence[OwnPastDetector], events: CallEvents, time_range: TimeRange
 ) -> Iterator[RuleSeries]:
-    """Yield a series for each kind of harm, and for each variation that has a history.
+    """Yield a series for each kind of harm, and for each variation that has a baseline.
 
-    Hours that `time_range.histories` lacks are summarised from the events.
+    Hours that `time_range.baselines` lacks are summarised from the events.
     """
     names = sorted(detectors[0].contract.variations)
-    histories = [time_range.histories.get(name, RouteHistory()) for name in names]
-    since = min(time_range.since - HOUR, *(history.through for history in histories))
+    baselines = [time_range.baselines.get(name, RouteBaseline()) for name in names]
+    since = min(time_range.since - HOUR, *(baseline.through for baseline in baselines))
     traffic = time_range.once("route traffic", lambda: RouteTraffic(events, since))
 
-    for number, (name, stored) in enumerate(zip(names, histories, strict=True)):
-        history = traffic.extend(stored, number, time_range.until)
-        if len(history.hours) >= MIN_HOURS:
-            yield from (_Watch(detector, traffic, name, history, time_range).series() for detector in detectors)
+    for number, (name, stored) in enumerate(zip(names, baselines, strict=True)):
+        baseline = traffic.extend(stored, number, time_range.until)
+        if len(baseline.hours) >= MIN_HOURS:
+            yield from (_Watch(detector, traffic, name, baseline, time_range).series() for detector in detectors)
 
 
 class _Finding(NamedTuple):
@@ -159,7 +159,7 @@ class _Watch:
     detector: OwnPastDetector
     traffic: RouteTraffic
     name: str
-    history: RouteHistory
+    baseline: RouteBaseline
     time_range: TimeRange
 
     def series(self) -> RuleSeries:
@@ -203,13 +203,13 @@ class _Watch:
         all_means = once(("lasting means", self.name, harm), partial(lasting_means, self._log, windows))
         means = np.where(is_tested, all_means, np.nan)
 
-        # What is usual changes only with each hour, and when the history restarts.
-        restarts = np.searchsorted(sorted(self.history.restart_times(harm)), windows, "right")
+        # What is usual changes only with each hour, and when the baseline restarts.
+        restarts = np.searchsorted(sorted(self.baseline.restart_times(harm)), windows, "right")
         changes = np.flatnonzero(np.diff(windows // HOUR + restarts)) + 1
         for period, period_means in zip(np.split(windows, changes), np.hsplit(means, changes), strict=True):
             if np.isnan(period_means).all():
                 continue
-            usual = once(("usual", self.name, harm, period[0]), partial(self.history.usual_at, int(period[0]), harm))
+            usual = once(("usual", self.name, harm, period[0]), partial(self.baseline.usual_at, int(period[0]), harm))
             if usual is None:
                 continue
 
@@ -266,7 +266,7 @@ class _Watch:
         Any signal ends when it is acknowledged, when the route changes, and when other variations have taken the users.
         """
         windows = self._windows
-        restarts = [time for time in self.history.restart_times(self.detector.harm) if time >= signal.time]
+        restarts = [time for time in self.baseline.restart_times(self.detector.harm) if time >= signal.time]
         is_restarted = windows >= min(restarts, default=windows[-1] + 1)
 
         of_flag = sum(self._count_exposures(name, HOUR) for name in self.detector.contract.variations)

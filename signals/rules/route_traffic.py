@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from contracts.durations import HOUR, MINUTE, Instant
 from signals.signal import HarmKind
 from signals.statistics.unusual import ValueLog
-from signals.statistics.usual import MIN_VISITS, Figures, HourSummary, RouteHistory
+from signals.statistics.usual import MIN_VISITS, Figures, HourSummary, RouteBaseline
 from sinks.formats.arrays import Integers
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.call_outcomes import durations
@@ -62,15 +62,15 @@ class RouteTraffic:
         first, stop = np.searchsorted(self.exposure_times.get(variation, []), [since, until])
         return np.asarray(stop - first)
 
-    def extend(self, history: RouteHistory, variation: int, now: Instant) -> RouteHistory:
-        """Return a variation's history with the hours that have ended since it was last extended."""
+    def extend(self, baseline: RouteBaseline, variation: int, now: Instant) -> RouteBaseline:
+        """Return a variation's baseline with the hours that have ended since it was last extended."""
         through = summarised_through(now)
-        if through <= history.through:
-            return history
+        if through <= baseline.through:
+            return baseline
 
         times = self.exposure_times.get(variation, [through])
-        new_hours = self._summarise(variation, history.through, through) if times[0] < through else ()
-        return replace(history, hours=[*history.hours, *new_hours], through=through)
+        new_hours = self._summarise(variation, baseline.through, through) if times[0] < through else ()
+        return replace(baseline, hours=[*baseline.hours, *new_hours], through=through)
 
     @cached_property
     def exposure_times(self) -> dict[int, Integers]:

@@ -18,7 +18,7 @@ from signals.statistics.silence import StepCounts
 from signals.statistics.usual import LONGEST_PATTERN, PATTERNS
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
+from unit_metrics.experiments.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
 from unit_metrics.kernel.arrays import NEVER
 
 TOLERANCE: Final = 30 * MINUTE

@@ -13,7 +13,7 @@ from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from signals.statistics.windows import STEP, count_units
 from signals.unit_values.observations import EventArrays
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.history.silences import has_stopped
+from unit_metrics.experiments.silences import has_stopped
 from unit_metrics.kernel.arrays import Floats
 
 _PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]

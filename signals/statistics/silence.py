@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.history.silences import has_stopped, is_negligible, running_total
+from unit_metrics.experiments.silences import has_stopped, is_negligible, running_total
 
 BASELINE_SPANS: Final = 3
 """How many spans before the silence must have events. This prevents alarms when traffic fades in the evening."""

@@ -18,7 +18,7 @@ from signals.signal import TARGET_IS_HEALTHIER
 from signals.statistics.rollbacks import PRIOR_UNITS
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.surges import BLIP
-from unit_metrics.history.silences import has_stopped, is_negligible
+from unit_metrics.experiments.silences import has_stopped, is_negligible
 from unit_metrics.kernel.spans import TimeSpan
 
 _HEALTHIER_Z: Final = 3.5

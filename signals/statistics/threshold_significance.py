@@ -17,7 +17,7 @@ from signals.signal import Signal
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.windows import SLOW_STEP
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.history.silences import has_stopped
+from unit_metrics.experiments.silences import has_stopped
 from unit_metrics.kernel.arrays import Floats
 
 LONGEST_SPAN: Final = 6 * HOUR

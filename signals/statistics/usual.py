@@ -111,7 +111,7 @@ class UsualRange(NamedTuple):
         return Figures(mean, median, p90)
 
 
-class RouteHistory(msgspec.Struct, frozen=True):
+class RouteBaseline(msgspec.Struct, frozen=True):
     """The past of one variation."""
 
     hours: Sequence[HourSummary] = ()

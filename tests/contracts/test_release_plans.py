@@ -26,7 +26,7 @@ def after(*kinds, plan="canary: 5%, test: 14d", start=START):
     """Return the flag after one step per day. An `AttributeValue` stands for its exclusion."""
     flag = PlannedFlag(load_contract(text(plan), "route.yaml"))
     for day, kind in enumerate(kinds):
-        now, split = start + timedelta(days=day), flag.history.split
+        now, split = start + timedelta(days=day), flag.step_log.split
         if isinstance(kind, AttributeValue):
             step = new_step(flag, "exclude", split.without([kind]), now, by="ada")
         else:
@@ -79,7 +79,7 @@ def test_an_excluded_value_stays_text(value):
 def test_the_next_experiment_begins_without_steps():
     flag = after("canary", "ab", "expand")
     following = PlannedFlag(load_contract(text().replace("key: test", "key: next"), "route.yaml"), flag.records)
-    assert (following.history.steps, following.next_stage, following.history.next_number) == ([], "canary", 4)
+    assert (following.step_log.steps, following.next_stage, following.step_log.next_number) == ([], "canary", 4)
 
 
 @pytest.mark.parametrize(

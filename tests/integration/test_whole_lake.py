@@ -130,7 +130,7 @@ def test_a_step_that_is_taken_while_a_rule_names_the_user_does_not_store_the_id(
         release.advance()
         release.respond()
 
-    assert "leave out users by targetingKey" in release.desk.read().history.current.detail
+    assert "leave out users by targetingKey" in release.desk.read().step_log.current.detail
     fixed_files = release.storage.list(*(folder for folder in Folder if folder.unit_ids == "fixed"))
     assert [name for name in fixed_files if USER.encode() in release.storage.read(name)] == []
 

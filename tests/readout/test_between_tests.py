@@ -6,8 +6,8 @@ from contracts.durations import HOUR
 from contracts.times import to_microseconds
 from readout.show.web.overview import summarize
 from readout.show.web.page import page
-from signals.route_histories import write_histories
-from signals.statistics.usual import Figures, HourSummary, RouteHistory
+from signals.route_baselines import write_baselines
+from signals.statistics.usual import Figures, HourSummary, RouteBaseline
 from signals.store import Acknowledgement, SignalStore
 from sinks.worker_reports import RulesReport, write_report
 from tests.support.pipeline.reports import worker_report
@@ -26,7 +26,7 @@ def test_the_page_follows_a_model_from_too_little_history_to_an_accepted_change(
 
     usual = {"unusable": Figures(0, 0, 0), "slow": Figures(800, 800, 900)}
     hours = [HourSummary(to_microseconds(at(0)) + number * HOUR, usual) for number in range(24)]
-    write_histories(play.storage, "route", {"candidate": RouteHistory(hours)})
+    write_baselines(play.storage, "route", {"candidate": RouteBaseline(hours)})
     result = play.read()
     assert all(text in page(result) for text in ("is working as usual", "The last week", "the limit is 2,400 ms"))
     assert "The last week" not in page(result, compares=True)

@@ -141,7 +141,7 @@ def test_the_history_has_each_event_once_under_any_flag_and_only_its_own_days(tm
 @pytest.mark.parametrize("is_alike", [True, False])
 @pytest.mark.parametrize("day", [-3, 2])
 def test_a_flag_with_the_same_split_is_named_and_its_history_is_not_used(tmp_path, monkeypatch, day, is_alike):
-    monkeypatch.setattr("unit_metrics.cuped.assignments._SAMPLED_ROWS", 1_000)
+    monkeypatch.setattr("unit_metrics.history.assignments._SAMPLED_ROWS", 1_000)
     play = shop(tmp_path)
     add_flag(play, "search")
     people = users(play)
@@ -333,7 +333,7 @@ def test_a_repeated_readout_reads_the_history_once_until_a_record_comes_or_goes(
 
     assert history_after(1) == 3
     with monkeypatch.context() as patched:
-        patched.setattr("unit_metrics.cuped.period._reader_of", lambda *_: pytest.fail("it is read again"))
+        patched.setattr("unit_metrics.history.period._reader_of", lambda *_: pytest.fail("it is read again"))
         assert history_after(2) == 3
     play.send("outcomes", -2, "ada", None, event="order", amount=4)
     assert history_after(3) == 7

@@ -29,7 +29,7 @@ from sinks.responder_presence import ResponderPresence
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, split, status
 from tests.support.readout.slicing import PartitionedPlay
 from tests.support.signals.example import SIGNAL
-from unit_metrics.history.history import DeclaredSplit
+from unit_metrics.experiments.experiment import DeclaredSplit
 from unit_metrics.kernel.spans import ALL_TIME
 
 RULES = {"unanswered": {"failed": True, "above": 0.05, "window": "15m", "minimumUnits": 50}}

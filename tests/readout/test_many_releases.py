@@ -20,7 +20,7 @@ from sinks.time_selection import TimeSelection
 from tests.support.lake.released import Release
 from tests.support.readout.releases import COST, SOLVED, Play, at, metric, split
 from tests.support.signals.example import SIGNAL
-from unit_metrics.history import selection
+from unit_metrics.experiments import selection
 from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.reader import LakePart
 from unit_metrics.views import read_experiment
@@ -125,13 +125,13 @@ def irregular_releases(root, seed):
 def read_results(play, keys):
     """Return the JSON of each experiment's readout, and the number of files that it has selected."""
 
-    def read(reader, history):
-        result = readout(observe_snapshot(reader, history, at(play.now)).release)
+    def read(reader, experiment):
+        result = readout(observe_snapshot(reader, experiment, at(play.now)).release)
         decoder = msgspec.json.Decoder(float_hook=lambda text: round(float(text), 6))
         # The times of other experiments may come from their flag files.
         others = {"experiments": [row.key for row in result.experiments]}
         text = msgspec.json.encode(result).decode()
-        if history.span.until != ALL_TIME.until:  # a past experiment describes the traffic at its close
+        if experiment.span.until != ALL_TIME.until:  # a past experiment describes the traffic at its close
             text = re.sub(r'"last_seen":"[^"]+"', '"last_seen":""', text).replace(" in which both variations ran", "")
         return decoder.decode(text) | others, len(reader.whole.snapshot.files)
 

@@ -66,8 +66,8 @@ def stored_files(directory):
 def read(play, *, is_repeated, with_ids=False):
     """Return the statistics of a readout, and the entries of each variation and scope."""
 
-    def describe(reader, history):
-        observed, population = observe_snapshot(reader, history, at(play.now), with_ids=with_ids)
+    def describe(reader, experiment):
+        observed, population = observe_snapshot(reader, experiment, at(play.now), with_ids=with_ids)
         return to_builtins(observed), sorted_entries(population.entries(population.candidates["candidate"]))
 
     return read_experiment(play.root, "route", describe, is_repeated=is_repeated)
@@ -401,9 +401,9 @@ def test_names_keep_their_columns_in_any_order(tmp_path):
         play.call(0.1, f"u{unit}", "control", ran={"segments": [name], "attributes": {name: "yes", f"{name}_id": "1"}})
     play.work()
 
-    def count_units(reader, history):
+    def count_units(reader, experiment):
         names = {"attributes": ["z", "a"], "ids": ["z_id", "a_id"], "segments": ["z", "a"]}
-        entries = EntrySet.read(reader, history, EntryQuery({"all": [ALL_TIME]}, ["control", "candidate"], **names))
+        entries = EntrySet.read(reader, experiment, EntryQuery({"all": [ALL_TIME]}, ["control", "candidate"], **names))
         [[block]] = entries.slices
         group = block.group("control", "all")
         return [

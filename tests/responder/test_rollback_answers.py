@@ -163,7 +163,7 @@ def test_the_rollback_of_a_signal_stops_the_release_once_also_after_a_restart(ca
     assert canary.steps == [("canary", "verified"), ("stop", "verified")]
 
     [request] = canary.requests
-    canary_step = canary.desk.read().history.steps[0]
+    canary_step = canary.desk.read().step_log.steps[0]
     assert (request.may_restart, request.contract.flag_key) == (True, canary.flag.key)
     assert (canary_step.approved_us, canary_step.settled_us) in request.own_changes
 

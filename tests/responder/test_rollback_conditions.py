@@ -40,7 +40,7 @@ def stop(tmp_path_factory):
         release = ScriptedRehearsal(folder, flag)
         release.begin_canary()
         release.stop()
-        return release.desk.read().history.stop
+        return release.desk.read().step_log.stop
 
 
 @pytest.mark.parametrize(

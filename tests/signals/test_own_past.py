@@ -7,12 +7,12 @@ import pytest
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import StorageUnavailable
-from signals.evaluation.histories import HistoryKeeper
-from signals.route_histories import read_histories
+from signals.evaluation.baselines import BaselineKeeper
+from signals.route_baselines import read_baselines
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.route_traffic import RouteTraffic
-from signals.statistics.usual import Figures, HourSummary, RouteHistory
+from signals.statistics.usual import Figures, HourSummary, RouteBaseline
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import contract
 from tests.support.signals.winner import DETECTOR, GUARDED, START, WINNER, harmed, signals_of, winner_events
@@ -70,10 +70,12 @@ def repeated(days, minutes=60, **harm):
 
 def days_with_signals(events, days, restarts=()):
     """Return on which of these days a signal is raised between 05:00 and 07:00."""
-    history = RouteTraffic(events, 0).extend(RouteHistory(restarts=restarts), 0, int(events.time.max()))
+    baseline = RouteTraffic(events, 0).extend(RouteBaseline(restarts=restarts), 0, int(events.time.max()))
     starts = {day: BEGAN + day * DAY for day in days}
     return [
-        day for day, start in starts.items() if signals_of(events, start, start + 2 * HOUR, histories={WINNER: history})
+        day
+        for day, start in starts.items()
+        if signals_of(events, start, start + 2 * HOUR, baselines={WINNER: baseline})
     ]
 
 
@@ -92,7 +94,7 @@ def test_a_job_that_recurs_warns_only_at_first(days, minutes, warned):
 
 def test_a_long_tail_that_every_hour_has_raises_no_limit():
     hours = [HourSummary(START + hour * HOUR, {"slow": Figures(mean=1, median=0.2, p90=4)}) for hour in range(7 * 24)]
-    usual = RouteHistory(hours).usual_at(START + 7 * DAY, "slow")
+    usual = RouteBaseline(hours).usual_at(START + 7 * DAY, "slow")
     assert usual.limits(min_factor=3) == pytest.approx((3, 0.6, 12))
 
 
@@ -150,7 +152,7 @@ def test_a_lasting_change_warns_for_four_days_or_until_it_is_acknowledged():
     [signal] = raised(events)
     assert signal.ended == signal.time + 4 * DAY
 
-    [signal] = raised(events, histories={WINNER: RouteHistory(restarts=[(BEGAN + HOUR, "expensive")])})
+    [signal] = raised(events, baselines={WINNER: RouteBaseline(restarts=[(BEGAN + HOUR, "expensive")])})
     assert signal.ended == BEGAN + HOUR
 
 
@@ -161,8 +163,8 @@ def test_workers_that_restart_and_hold_only_hours_of_events_agree_with_a_backtes
     for since in range(START, START + 9 * HOUR, 20 * MINUTE):
         until = since + 20 * MINUTE
         known = events.at((events.time >= since - DETECTOR.lookback) & (events.time < until))
-        histories = HistoryKeeper(storage).update(DETECTOR.contract, known, since - DETECTOR.lookback, until)
-        changes = find_signal_changes(DETECTOR, known, TimeRange(since, until, histories=histories), latest)
+        baselines = BaselineKeeper(storage).update(DETECTOR.contract, known, since - DETECTOR.lookback, until)
+        changes = find_signal_changes(DETECTOR, known, TimeRange(since, until, baselines=baselines), latest)
         latest |= {signal.scope: signal for signal in changes}
     assert len(latest) == 2
     assert latest == {signal.scope: signal for signal in raised(events)}
@@ -178,22 +180,22 @@ def test_a_history_that_cannot_be_saved_stays_in_memory_until_the_repair(denied)
     healthy, storage = MemoryStorage(), MemoryStorage()
     for hour in range(1, 10):
         if hour == 4:
-            keeper = HistoryKeeper(storage)
+            keeper = BaselineKeeper(storage)
             storage.on_call = deny
         elif hour == 9:
             assert bool(keeper.problem(flag.flag_key)) == (denied == "read")
             storage.on_call = healthy.on_call
         now = START + hour * HOUR
         known = events.at((events.time >= now - 3 * HOUR) & (events.time < now))
-        HistoryKeeper(healthy).update(flag, known, now - 3 * HOUR, now)
-        (keeper if hour >= 4 else HistoryKeeper(storage)).update(flag, known, now - 3 * HOUR, now)
-    assert read_histories(storage, flag.flag_key) == read_histories(healthy, flag.flag_key)
-    assert len(read_histories(storage, flag.flag_key)[WINNER].hours) >= 7
+        BaselineKeeper(healthy).update(flag, known, now - 3 * HOUR, now)
+        (keeper if hour >= 4 else BaselineKeeper(storage)).update(flag, known, now - 3 * HOUR, now)
+    assert read_baselines(storage, flag.flag_key) == read_baselines(healthy, flag.flag_key)
+    assert len(read_baselines(storage, flag.flag_key)[WINNER].hours) >= 7
 
 
 @pytest.mark.parametrize(("model", "is_kept"), [("b-2026-06-01", True), ("c", False)])
 def test_a_new_route_restarts_the_history_but_a_pinned_snapshot_does_not(model, is_kept):
-    keeper, events = HistoryKeeper(MemoryStorage()), steady()
+    keeper, events = BaselineKeeper(MemoryStorage()), steady()
     keeper.update(DETECTOR.contract, events, START, BEGAN)
     edited = contract(GUARDED.replace("modelRoute: b", f"modelRoute: {model}"))
     assert bool(keeper.update(edited, events, START, BEGAN)[WINNER].usual_at(BEGAN, "slow")) == is_kept

@@ -153,7 +153,7 @@ class Rehearsal:
 
     @property
     def steps(self):
-        return [(step.kind, step.status) for step in self.desk.read().history.steps]
+        return [(step.kind, step.status) for step in self.desk.read().step_log.steps]
 
     def publish(self, topic, value):
         log = self.topics.logs[topic][0]

@@ -1,7 +1,7 @@
 """Random histories of a release, checked against what the flag service's SDK serves.
 
 The responders, the log, the adapters, the SDKs and the exposures are real. The lake is in memory, requests skip HTTP,
-and the readout's statistics are scripted. The model of what was approved does not use `ReleaseHistory`.
+and the readout's statistics are scripted. The model of what was approved does not use `StepLog`.
 
 Four of five histories have faults and edits, and check that users get no more than was approved. The fifth is healthy,
 and checks the opposite: its releases end, lose no users and page nobody.
@@ -253,7 +253,7 @@ class World:
         if seen_at and seen_at > explained_until:
             unexplained.append(EarlyTraffic(flag.candidate, 1, seen_at, is_recent=False))
         has_users = self.share or self.override == self.file.candidate
-        traffic = SplitTraffic("too_few" if flag.history.is_stopped and has_users else "shown", since=now)
+        traffic = SplitTraffic("too_few" if flag.step_log.is_stopped and has_users else "shown", since=now)
         outage = find_outage(flag, SignalStore(self.storage).all())
         plan = ObservedPlan(
             "",
@@ -286,7 +286,7 @@ class World:
                 process.roll_back()
                 process.conductor.step(self.clock)
                 process.rollbacks.step(self.clock)
-                if self.planned().history.state == "stopping":  # a real conductor sees the new record within seconds
+                if self.planned().step_log.state == "stopping":  # a real conductor sees the new record within seconds
                     process.conductor.step(self.clock)
             except Crash:
                 self.processes[number] = self.start()
@@ -347,7 +347,7 @@ class HealthyHistory(World):
         self.deploy(days=7)
 
     def wait(self):
-        if not self.planned().history.pending:
+        if not self.planned().step_log.pending:
             self.now += 20 * MINUTE
 
     ACTIONS = (
@@ -357,7 +357,7 @@ class HealthyHistory(World):
 
     def play(self, actions):
         self.release(actions, until=self.random.choice(["expand", "finish"]))
-        if not self.violations and not self.planned().history.finish:
+        if not self.violations and not self.planned().step_log.finish:
             self.return_after_outage(actions)
         if not self.violations:
             self.begin_next_release()
@@ -367,14 +367,14 @@ class HealthyHistory(World):
         """Roll the winner back for failures. One approval must bring it back, without a test."""
         self.calls_until = 0
         self.report_harm("failures")
-        while self.planned().history.state == "stopping":
+        while self.planned().step_log.state == "stopping":
             self.tick()
-        steps = len(self.planned().history.steps)
+        steps = len(self.planned().step_log.steps)
         self.approve_next_step()
         self.tick()  # an edit of the flag file would drop a person's approval
         self.inbox.clear()
         self.release(actions, until="expand")
-        kinds = [step.kind for step in self.planned().history.steps[steps:] if step.is_taken]
+        kinds = [step.kind for step in self.planned().step_log.steps[steps:] if step.is_taken]
         self.expect(kinds == ["canary", "expand"], f"H: a winner has returned by {kinds}")
 
     def release(self, actions, until):
@@ -387,11 +387,11 @@ class HealthyHistory(World):
             alarms = [notification for notification in self.inbox if notification.needs_action]
             self.expect(not alarms, f"H: a healthy release has paged: {alarms}")
 
-            last = self.planned().history.current
+            last = self.planned().step_log.current
             if last and last.status == "verified" and last.kind == until:
                 self.expect(self.share == 1, "H: the winner lacks users")
                 return
-            if last and last.status == "verified" and last.kind == "expand" and not self.planned().history.pending:
+            if last and last.status == "verified" and last.kind == "expand" and not self.planned().step_log.pending:
                 self.now += 7 * DAY
         self.violations.append("H: a healthy release has not ended")
 
@@ -435,9 +435,9 @@ class History(World):
 
     def finish(self):
         flag, now = self.desk.read(), to_datetime(self.now)
-        last = flag.history.last
-        if last and (last.kind, last.status) == ("stop", "verified") and flag.winner and not flag.history.finish:
-            step = new_step(flag, "finish", flag.history.split, now, by="ada").settled("verified", now, "")
+        last = flag.step_log.last
+        if last and (last.kind, last.status) == ("stop", "verified") and flag.winner and not flag.step_log.finish:
+            step = new_step(flag, "finish", flag.step_log.split, now, by="ada").settled("verified", now, "")
         else:
             proposed = step_to_advance(self.readout().release, "finish", "a reason")
             step = new_step(flag, "finish", proposed.split, now, by="ada", why="a reason")
@@ -445,7 +445,7 @@ class History(World):
 
     def next_release(self):
         flag = self.desk.read()
-        if flag.winner and not flag.history.pending:
+        if flag.winner and not flag.step_log.pending:
             self.begin_next_release()
             self.is_stopped = self.excludes_enterprise = False
 
@@ -603,7 +603,7 @@ class History(World):
         self.is_stopped, self.is_edited_by_hand = True, False
 
     def on_approval(self, step, route):
-        history = self.planned().history
+        history = self.planned().step_log
         if self.is_stopped and step.why is None and history.split_before(step).serves_candidate:
             return  # a restore has lost the stop. This approval must have no effect, which `on_growth` checks.
         if step.why is None:
@@ -702,7 +702,7 @@ class History(World):
         """Whether the status shows a problem that people were told about, or a stop that they were told has failed."""
         alarms = [notification for notification in self.inbox if notification.needs_action]
         told = {line for notification in alarms for line in notification.lines}
-        is_stop_reported = self.planned().history.state == "stopping" and any(
+        is_stop_reported = self.planned().step_log.state == "stopping" and any(
             " of route" in alarm.title for alarm in alarms
         )
         return any(problem.text in told or is_stop_reported for problem in read_check(self.storage, "route").problems)
@@ -738,7 +738,7 @@ class WinnersHistory(History):
 
     def play(self, actions):
         self.events.append("win")
-        while self.planned().history.state != "expanded":
+        while self.planned().step_log.state != "expanded":
             self.tick()
         super().play(actions)
 
@@ -756,7 +756,7 @@ def violations_of(seed, actions=None, kind=None):
     logging.getLogger().removeHandler(unforeseen)
     if not violations:
         return None
-    steps = [f"{step.kind} {step.status} by {step.by}" for step in history.planned().history.all_steps]
+    steps = [f"{step.kind} {step.status} by {step.by}" for step in history.planned().step_log.all_steps]
     return f"{violations[0]} of seed {seed} ({history.flag.name}): {' '.join(history.events)} {steps}"
 
 

@@ -3,7 +3,7 @@
 from functools import partial
 
 from tests.support.readout.releases import Play
-from unit_metrics.history.attribute_names import MAX_NAMES, sketch_attributes
+from unit_metrics.experiments.attribute_names import MAX_NAMES, sketch_attributes
 from unit_metrics.views import read_experiment
 
 
@@ -14,7 +14,7 @@ def test_frequent_attributes_are_classified_beside_any_number_of_rare_names(tmp_
         play.expose(1, f"user_{number}", "control", attributes={"tier": "pro", "visit": f"v{number}", **cited})
     play.work(close=False)
 
-    found = read_experiment(str(play.root), "route", lambda _, history: history.survey.attributes)
+    found = read_experiment(str(play.root), "route", lambda _, experiment: experiment.survey.attributes)
     assert [*found.items()][:2] == [("tier", True), ("visit", False)]
     assert len(found) == MAX_NAMES
 

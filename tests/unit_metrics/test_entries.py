@@ -202,11 +202,11 @@ def test_entries_match_the_reference_model(tmp_path, monkeypatch, seed, calls_pe
 
     scopes = {name: [TimeSpan(*map(time_of, hours))] for name, hours in SCOPES.items()}
 
-    def read(reader, history):
-        entries = EntrySet.read(reader, history, EntryQuery(scopes, VARIATIONS, attributes=["plan"], with_ids=True))
-        return history, [*entries.map_blocks(lambda block: block)]
+    def read(reader, experiment):
+        entries = EntrySet.read(reader, experiment, EntryQuery(scopes, VARIATIONS, attributes=["plan"], with_ids=True))
+        return experiment, [*entries.map_blocks(lambda block: block)]
 
-    history, entries = read_experiment(tmp_path, "route", read)
+    experiment, entries = read_experiment(tmp_path, "route", read)
 
     by_unit = {}
     for event in events:
@@ -214,7 +214,7 @@ def test_entries_match_the_reference_model(tmp_path, monkeypatch, seed, calls_pe
 
     for name, scope in SCOPES.items():
         expected = {unit: model_entry(own, scope) for unit, own in by_unit.items()}
-        assert dict(rows_of(entries, history.contract, name)) == {unit: row for unit, row in expected.items() if row}
+        assert dict(rows_of(entries, experiment.contract, name)) == {unit: row for unit, row in expected.items() if row}
 
 
 def test_simultaneous_outcomes_have_a_stable_unbiased_order(tmp_path):

@@ -14,7 +14,7 @@ from sinks.formats.arrays import map_lookup
 from sinks.snapshot import take_snapshot, with_newer_files
 from tests.support.lake.released import OLDEST_AND_NEWEST, RELEASES, Release
 from tests.support.readout.releases import MINUTE, Play, at
-from unit_metrics.history.call_reports import REPORT_COLUMNS
+from unit_metrics.experiments.call_reports import REPORT_COLUMNS
 from unit_metrics.lake.connection import translated_errors
 from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.records import LakeRecords, RecordIndex

@@ -2,7 +2,7 @@
 
 import pytest
 
-from unit_metrics.history.silences import has_stopped
+from unit_metrics.experiments.silences import has_stopped
 
 
 @pytest.mark.parametrize(

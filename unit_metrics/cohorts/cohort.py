@@ -14,7 +14,7 @@ from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.periods import Period, find_periods
 from unit_metrics.cohorts.unit_sets import UnitSet
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.rows.entry_query import EntryQuery
@@ -53,7 +53,7 @@ class _CallMoments(NamedTuple):
 class Cohort:
     """The units that entered control or one candidate in one scope."""
 
-    history: ExperimentHistory
+    experiment: FlagExperiment
     horizon: DataHorizon
     names: ControlAndCandidate[str]
     units: ControlAndCandidate[UnitSet]
@@ -76,8 +76,8 @@ class Cohort:
 
     @cached_property
     def periods(self) -> list[Period]:
-        edits = [allocation.used.until for allocation in self.history.allocations[:-1] if allocation.used]
-        edits += self.history.shared_changes(self.names.candidate)
+        edits = [allocation.used.until for allocation in self.experiment.allocations[:-1] if allocation.used]
+        edits += self.experiment.shared_changes(self.names.candidate)
         return find_periods(self.units.control.minutes, self.units.candidate.minutes, edits)
 
     @property
@@ -109,7 +109,7 @@ class Cohort:
     @cached_property
     def stops(self) -> ControlAndCandidate[list[TimeSpan]]:
         """The spans in which each variation got no traffic while another variation did, as after a rollback."""
-        return ControlAndCandidate(*(self.history.stops_of(name, self.burst) for name in self.names))
+        return ControlAndCandidate(*(self.experiment.stops_of(name, self.burst) for name in self.names))
 
     @cached_property
     def burst(self) -> float:

@@ -18,11 +18,11 @@ from sinks.committing.manifest import merge_ranges
 from unit_metrics.cache.changed_units import ChangedUnits, without_times
 from unit_metrics.cache.store import ReadoutStore, StoreUnusable
 from unit_metrics.cache.stored_rows import StoredPart
-from unit_metrics.cuped.unit_histories import UnitHistories, with_histories
 from unit_metrics.entries.computing import EntryComputer
 from unit_metrics.entries.doubted_ids import find_reused_ids, with_reused_ids
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.history.unit_histories import UnitHistories, with_histories
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.metrics import MetricGroup, group_by_source
 from unit_metrics.lake.records import LakeRecords
@@ -88,16 +88,16 @@ class EntryTask:
 
 @dataclass(frozen=True)
 class EntryPlan:
-    """Translates a query of entries into tasks, which then need neither the flag's history nor its traffic."""
+    """Translates a query of entries into tasks, which then need neither the experiment nor its traffic."""
 
-    history: ExperimentHistory
+    experiment: FlagExperiment
     query: EntryQuery
     histories: UnitHistories
     store: ReadoutStore | None = None
 
     @cached_property
     def layout(self) -> EntryLayout:
-        variations = {*self.history.contract.variations, *filter(None, self.history.traffic.variation.values)}
+        variations = {*self.experiment.contract.variations, *filter(None, self.experiment.traffic.variation.values)}
         metric_columns = {column.metric.name: column.name for source in self._sources for column in source.columns}
         return EntryLayout(self.query, sorted(variations), metric_columns)
 
@@ -105,7 +105,7 @@ class EntryPlan:
         """Yield a task for each slice of a part of the snapshot that has this many calls."""
         slice_count = call_count // CALLS_PER_SLICE + 1
         chunk_count = call_count // slice_count // CALLS_PER_CHUNK + 1
-        control_route = (0, self.history.contract.window)  # it is counted only in the flag's overall metric window
+        control_route = (0, self.experiment.contract.window)  # it is counted only in the flag's overall metric window
         candidate_routes = product(range(1, len(self.query.variations)), self._windows)
         counted_routes = [control_route, *candidate_routes]
         compute = EntryComputer(self.query.in_column_order, self._reading_converter, self._windows, counted_routes)
@@ -124,7 +124,7 @@ class EntryPlan:
 
     def _estimate_bytes(self, call_count: int) -> int:
         """Return the size of some calls in the scratch files, with their share of the flag's other events."""
-        survey = self.history.survey
+        survey = self.experiment.survey
         event_count = sum(sum(counts.by_day.values()) for counts in survey.events.values())
         reading_count = call_count * event_count // max(sum(survey.part_calls), 1)
         call_bytes = estimate_bytes(self._call_converter.schema, call_count)
@@ -132,40 +132,40 @@ class EntryPlan:
 
     @cached_property
     def _call_converter(self) -> CallConverter:
-        history = self.history
+        experiment = self.experiment
         return CallConverter(
-            contract=history.contract,
+            contract=experiment.contract,
             query=self.query.in_column_order,
-            classifier=CallClassifier.of(history, self.query.variations, self.layout.variations),
-            named_settings=history.traffic.settings,
+            classifier=CallClassifier.of(experiment, self.query.variations, self.layout.variations),
+            named_settings=experiment.traffic.settings,
             offline=self._offline,
-            events_since=history.traffic.events_since,
-            has_old_events=bool(history.traffic.unit.where(lambda name: name is None).any()),
+            events_since=experiment.traffic.events_since,
+            has_old_events=bool(experiment.traffic.unit.where(lambda name: name is None).any()),
         )
 
     @cached_property
     def _reading_converter(self) -> ReadingConverter:
-        history = self.history
+        experiment = self.experiment
         return ReadingConverter(
-            contract=history.contract,
+            contract=experiment.contract,
             sources=self._sources,
             variations=self.layout.variations,
             offline=self._offline,
-            events_since=history.traffic.events_since,
-            findings=FindingBits(()) if self.query.unit else FindingBits.of(history),
+            events_since=experiment.traffic.events_since,
+            findings=FindingBits(()) if self.query.unit else FindingBits.of(experiment),
             with_retries=self.query.with_ids,
         )
 
     @property
     def _offline(self) -> list[TimeSpan]:
-        return [*map(TimeSpan._make, merge_ranges(self.history.spans_of_states(["offline"])))]
+        return [*map(TimeSpan._make, merge_ranges(self.experiment.spans_of_states(["offline"])))]
 
     @cached_property
     def _sources(self) -> list[MetricGroup]:
         """The metrics of the query's kind of unit, grouped by source. The first group reads the lake's events."""
         unit = self.query.unit
-        metrics = {metric.name: metric for metric in self.history.contract.plain_metrics if metric.unit == unit}
-        sources = group_by_source(metrics, self.history.contracts, self.query.flagless_events)
+        metrics = {metric.name: metric for metric in self.experiment.contract.plain_metrics if metric.unit == unit}
+        sources = group_by_source(metrics, self.experiment.contracts, self.query.flagless_events)
         unit_sources = [source for source in sources if source.unit == unit]
         events = next(
             (source for source in unit_sources if source.table is None), MetricGroup("events_source", unit, None, ())
@@ -175,4 +175,4 @@ class EntryPlan:
     @cached_property
     def _windows(self) -> list[MetricWindow]:
         metric_windows = (column.metric.window for source in self._sources for column in source.columns)
-        return sorted({self.history.contract.window, *metric_windows})
+        return sorted({self.experiment.contract.window, *metric_windows})

@@ -14,9 +14,9 @@ from contracts.durations import DAY, Instant
 from contracts.flags import Metric
 from sinks.formats.arrays import Integers
 from sinks.snapshot import LakeSnapshot
-from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.silences import find_silences
-from unit_metrics.history.stored_fields import UnstoredField, find_unstored_field
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.experiments.silences import find_silences
+from unit_metrics.experiments.stored_fields import UnstoredField, find_unstored_field
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.metrics import EventName, is_stored_in_facts
 from unit_metrics.lake.records import LakeRecords
@@ -66,19 +66,21 @@ class DataHorizon:
     """For each metric that reads a field which workers did not store at first."""
 
     @classmethod
-    def read(cls, reader: SnapshotReader, history: ExperimentHistory) -> Self:
+    def read(cls, reader: SnapshotReader, experiment: FlagExperiment) -> Self:
         """Read the time limits from the manifests, and from the tables of the experiment's metrics."""
         connection = reader.metadata
-        metrics = history.contract.plain_metrics
+        metrics = experiment.contract.plain_metrics
         tables: Mapping[str, _TableRows] = {}
         if table_metrics := [metric for metric in metrics if metric.table]:
             [tables] = reader.undivided.map(partial(_describe_tables, table_metrics), "Reading tables")
 
-        [(events_since, facts_since)] = connection.execute(_RETENTION, [history.contract.flag_key]).fetchall()
-        flagless = {name for name, counts in history.survey.events.items() if counts.flagless}
+        [(events_since, facts_since)] = connection.execute(_RETENTION, [experiment.contract.flag_key]).fetchall()
+        flagless = {name for name, counts in experiment.survey.events.items() if counts.flagless}
         long_metrics = [metric for metric in metrics if metric.window_us > DAY]
         return cls(
-            by_partition=_complete_until(dict(connection.sql(_WATERMARKS).fetchall()), history, reader.flag.snapshot),
+            by_partition=_complete_until(
+                dict(connection.sql(_WATERMARKS).fetchall()), experiment, reader.flag.snapshot
+            ),
             watermark=connection.sql("SELECT epoch_us(min(watermark)) FROM manifests").fetchall()[0][0] or 0,
             by_table={name: rows.newest for name, rows in tables.items()},
             table_errors={name: rows.error for name, rows in tables.items() if rows.error},
@@ -86,10 +88,10 @@ class DataHorizon:
             facts_since=facts_since or 0,
             flagless_events=flagless.union(connection.sql("FROM source.deleted_names").fetchall()),
             missing_days={
-                metric.name: _find_missing_days(_rows_by_day(metric, history, tables), history)
+                metric.name: _find_missing_days(_rows_by_day(metric, experiment, tables), experiment)
                 for metric in long_metrics
             },
-            unstored=_find_unstored_fields(reader, history),
+            unstored=_find_unstored_fields(reader, experiment),
         )
 
     def known_until(self, metric: Metric) -> Integers:
@@ -104,12 +106,12 @@ class DataHorizon:
         """Return up to when a metric's rows are complete for all units."""
         return self.by_table[metric.name] if metric.table else int(self.by_partition.min())
 
-    def known_since(self, metric: Metric, history: ExperimentHistory) -> Instant:
+    def known_since(self, metric: Metric, experiment: FlagExperiment) -> Instant:
         """Return the earliest entry time for which the lake has all that a metric reads."""
         unstored = self.unstored.get(metric.name)
-        return max(self.kept_since(metric, history), unstored.until if unstored else 0)
+        return max(self.kept_since(metric, experiment), unstored.until if unstored else 0)
 
-    def kept_since(self, metric: Metric, history: ExperimentHistory) -> Instant:
+    def kept_since(self, metric: Metric, experiment: FlagExperiment) -> Instant:
         """Return the earliest entry time for which retention has kept a metric's events, or facts with its value."""
         if metric.table:
             return self.events_since if metric.table.traces_of else 0
@@ -118,20 +120,20 @@ class DataHorizon:
 
         ends_of_versions_without_metric = [
             version.used.until
-            for version in history.versions
+            for version in experiment.versions
             if version.used and not is_stored_in_facts(metric, version.contract)
         ]
         return min(self.events_since, max(ends_of_versions_without_metric, default=0))
 
 
-def _find_unstored_fields(reader: SnapshotReader, history: ExperimentHistory) -> dict[str, UnstoredField]:
-    used = {contract: span for contract, _, span in history.versions if span and span.until > history.span.since}
-    metrics = history.contract.plain_metrics
-    fields = {metric.name: find_unstored_field(reader, metric, used, history.test_span.until) for metric in metrics}
+def _find_unstored_fields(reader: SnapshotReader, experiment: FlagExperiment) -> dict[str, UnstoredField]:
+    used = {contract: span for contract, _, span in experiment.versions if span and span.until > experiment.span.since}
+    metrics = experiment.contract.plain_metrics
+    fields = {metric.name: find_unstored_field(reader, metric, used, experiment.test_span.until) for metric in metrics}
     return {name: field for name, field in fields.items() if field}
 
 
-def _complete_until(watermarks: Mapping[int, int], history: ExperimentHistory, flag: LakeSnapshot) -> Integers:
+def _complete_until(watermarks: Mapping[int, int], experiment: FlagExperiment, flag: LakeSnapshot) -> Integers:
     """Return `DataHorizon.by_partition`, given the watermark of each partition and all files of the flag."""
     # After a move to fewer partitions, the remaining partitions have the units of the removed partitions.
     slowest = min(watermarks.values(), default=0)
@@ -141,29 +143,29 @@ def _complete_until(watermarks: Mapping[int, int], history: ExperimentHistory, f
 
     # A worker with --close-windows closes fact windows before the watermark reaches their end. The data of these
     # windows counts as complete, unless newer calls have arrived since.
-    closed = () if history.lacks_latest_calls and flag.segments else history.survey.closed
-    if closed and max(windows.last_call for windows in closed) >= history.traffic.last.max(initial=0):
+    closed = () if experiment.lacks_latest_calls and flag.segments else experiment.survey.closed
+    if closed and max(windows.last_call for windows in closed) >= experiment.traffic.last.max(initial=0):
         until = np.maximum(until, max(windows.last_end for windows in closed))
 
     # If the flag is still in the state `offline`, no rows after the start of that state count.
-    outages = history.spans_of_states(["offline"])
+    outages = experiment.spans_of_states(["offline"])
     if outages and outages[-1].until == ALL_TIME.until:
         return np.minimum(until, outages[-1].since)
     return until
 
 
-def _rows_by_day(metric: Metric, history: ExperimentHistory, tables: Mapping[str, _TableRows]) -> Mapping[int, int]:
+def _rows_by_day(metric: Metric, experiment: FlagExperiment, tables: Mapping[str, _TableRows]) -> Mapping[int, int]:
     """Return how many rows a metric's source has on each day since 1970. Guardrails are too rare to be counted."""
     if metric.table:
         return tables[metric.name].by_day
-    events = history.survey.events.get((metric.reads, metric.event))
+    events = experiment.survey.events.get((metric.reads, metric.event))
     return events.by_day if events and metric.reads == "outcome" else {}
 
 
-def _find_missing_days(by_day: Mapping[int, int], history: ExperimentHistory) -> list[TimeSpan]:
+def _find_missing_days(by_day: Mapping[int, int], experiment: FlagExperiment) -> list[TimeSpan]:
     """Return the days with traffic but without rows, if the source delivers daily. Empty weekends are ignored."""
-    days, day_of_row = np.unique(history.traffic.first // DAY, return_inverse=True)
-    calls = np.bincount(day_of_row, history.traffic.calls).astype(np.int64)
+    days, day_of_row = np.unique(experiment.traffic.first // DAY, return_inverse=True)
+    calls = np.bincount(day_of_row, experiment.traffic.calls).astype(np.int64)
     rows = np.array([by_day.get(day, 0) for day in days.tolist()], np.int64)
     if not (rows[1:] * rows[:-1]).any():
         return []

@@ -22,7 +22,7 @@ from unit_metrics.cohorts.caps import apply_cap
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues, ReadValues, read_ratio, values_of
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.silences import find_one_sided_silences, find_silences
+from unit_metrics.experiments.silences import find_one_sided_silences, find_silences
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.summaries import Extent, TimeCounts, align_counts
 
@@ -108,7 +108,7 @@ def measure(cohort: Cohort, metric: Metric | RatioMetric, *, so_far: bool = Fals
         return _combine_ratio(cohort, numerator, denominator)
 
     interrupted = [] if so_far else _find_interrupted(cohort, metric)
-    unknown = TimeSpan(0, cohort.horizon.known_since(metric, cohort.history))
+    unknown = TimeSpan(0, cohort.horizon.known_since(metric, cohort.experiment))
     last_due_entry = cohort.horizon.known_until(metric) - time_until_due(metric, so_far=so_far)
     rule = _DueRule(metric, [unknown, *interrupted], last_due_entry, _reports_each_step(cohort, metric))
 
@@ -182,9 +182,9 @@ def _find_interrupted(cohort: Cohort, metric: Metric) -> list[TimeSpan]:
     Their values may be incomplete, so these units are left out of both variations. A pause is left out of both
     variations anyway, so it interrupts no unit.
     """
-    stop_times = [cohort.history.span.until]
+    stop_times = [cohort.experiment.span.until]
     for stop in chain(*cohort.stops):
-        overlaps_pause = any(pause.intersection(stop).length for pause in cohort.history.pauses)
+        overlaps_pause = any(pause.intersection(stop).length for pause in cohort.experiment.pauses)
         if not overlaps_pause:
             stop_times.append(stop.since)
 

@@ -14,7 +14,7 @@ import numpy.typing as npt
 
 from contracts.durations import MINUTE, Instant
 from sinks.formats.arrays import Integers
-from unit_metrics.history.silences import find_silences
+from unit_metrics.experiments.silences import find_silences
 from unit_metrics.tasks.summaries import TimeCounts, align_counts
 
 _MIN_LIKELIHOOD_GAIN: Final = 12.0

@@ -12,8 +12,8 @@ from sinks.formats.arrays import Booleans
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.unit_sets import EntrySet, UnitSet
-from unit_metrics.cuped.context import UnitContext
-from unit_metrics.history.history import ExperimentHistory, Phase
+from unit_metrics.experiments.experiment import FlagExperiment, Phase
+from unit_metrics.history.context import UnitContext
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.rows.entry_query import EntryQuery
 from unit_metrics.tasks.reader import SnapshotReader
@@ -39,7 +39,7 @@ class ExperimentPopulation:
     """Reads the entries and cohorts of an experiment on demand, and caches them."""
 
     reader: SnapshotReader
-    history: ExperimentHistory
+    experiment: FlagExperiment
     phase: Phase
     control: str
     attributes: Sequence[str] = ()
@@ -67,12 +67,12 @@ class ExperimentPopulation:
 
     @cached_property
     def horizon(self) -> DataHorizon:
-        return DataHorizon.read(self.reader, self.history)
+        return DataHorizon.read(self.reader, self.experiment)
 
     @cached_property
     def candidates(self) -> Mapping[str, int]:
         """The variations that are compared with control, and when each comparison began."""
-        return {name: self.history.comparison_start(name) for name in self.history.candidates()}
+        return {name: self.experiment.comparison_start(name) for name in self.experiment.candidates()}
 
     @cached_property
     def grows_until(self) -> Instant:
@@ -81,8 +81,8 @@ class ExperimentPopulation:
         Counting stops at the decision date, because the final analysis tests the data only once. It also stops when the
         phase ends, and when control or all candidates stop running, because later visits would dilute the result.
         """
-        phase_ends = [span.until for span in self.history.spans_of_states([self.phase])[-1:]]
-        decision_time = self.history.contract.decision_time or ALL_TIME.until
+        phase_ends = [span.until for span in self.experiment.spans_of_states([self.phase])[-1:]]
+        decision_time = self.experiment.contract.decision_time or ALL_TIME.until
         return min(decision_time, self._ran_until([self.control]), self._ran_until(self.candidates), *phase_ends)
 
     def cohort(self, candidate: str, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
@@ -94,7 +94,7 @@ class ExperimentPopulation:
             names = ControlAndCandidate(self.control, candidate)
             entries = self.entries(self.candidates[candidate], unit)
             units = ControlAndCandidate(*(entries.units(name, scope) for name in names))
-            self._cohorts[candidate, scope, unit] = Cohort(self.history, self.horizon, names, units)
+            self._cohorts[candidate, scope, unit] = Cohort(self.experiment, self.horizon, names, units)
         return self._cohorts[candidate, scope, unit]
 
     def units_by_variation(self, unit: str | None = None, only: tuple[str, ...] = ()) -> dict[str, UnitSet]:
@@ -122,48 +122,48 @@ class ExperimentPopulation:
                 outages=self.outages,
             )
             histories = None if only else self.context.histories
-            self._entries[since, unit, only] = EntrySet.read(self.reader, self.history, query, histories)
+            self._entries[since, unit, only] = EntrySet.read(self.reader, self.experiment, query, histories)
         return self._entries[since, unit, only]
 
     def traffic_of(self, candidate: str) -> Booleans:
         """Return which rows of the traffic are a candidate's attempts in the compared phase."""
-        traffic = self.history.traffic
-        is_compared = is_during(self.history.spans_of_states([self.phase], self.candidates[candidate]), traffic.last)
+        traffic = self.experiment.traffic
+        is_compared = is_during(self.experiment.spans_of_states([self.phase], self.candidates[candidate]), traffic.last)
         return is_compared & traffic.is_variation(candidate) & ~traffic.is_evaluation
 
     def explain_no_entry(self, time: Instant) -> str:
         """Explain why an exposure at this time did not become an entry."""
-        history = self.history
-        state = history.contract.state_at(time) if history.contract.states else "ab"
-        if not history.span.since <= time < history.span.until:
+        experiment = self.experiment
+        state = experiment.contract.state_at(time) if experiment.contract.states else "ab"
+        if not experiment.span.since <= time < experiment.span.until:
             return "in another experiment"
         if state in {None, "offline"}:
             return "while the test was not running" if state else "before the first state"
         if state != self.phase:
             return f"in the state {state}, while the readout compares the state {self.phase}"
         if time < (start := min(self.candidates.values(), default=0)):
-            traffic = history.traffic
+            traffic = experiment.traffic
             if (traffic.variation.where(self.candidates.__contains__) & (traffic.last >= start)).any():
                 return "before the route or the assignment unit changed"
             return "while a replaced route or assignment unit still runs (deploy the one in the flag file)"
         return "in an excluded segment, for another assignment unit, or to a variation outside the test"
 
     def _scopes(self, since: Instant) -> dict[str, list[TimeSpan]]:
-        history = self.history
-        scopes = {PHASE_SCOPE: history.spans_of_states([self.phase], since)}
+        experiment = self.experiment
+        scopes = {PHASE_SCOPE: experiment.spans_of_states([self.phase], since)}
         if self.is_phase_only:
             return scopes
-        scopes[RELEASE_SCOPE] = history.spans_of_states(["internal", *_PUBLIC_STATES])
+        scopes[RELEASE_SCOPE] = experiment.spans_of_states(["internal", *_PUBLIC_STATES])
 
         # Recent traffic begins with the phase, so that a restarted test is not judged by its earlier units.
         # It begins anew when a winner enters the state `decision` again, as after a rollback for a provider's failures.
         phase_start = min((span.since for span in scopes[PHASE_SCOPE]), default=since)
-        since = max([phase_start, *(span.since for span in history.spans_of_states(["decision"])[1:])])
+        since = max([phase_start, *(span.since for span in experiment.spans_of_states(["decision"])[1:])])
         candidates_until = self._ran_until(self.candidates)
         both_until = min(self._ran_until([self.control]), candidates_until)
         for name, days in RECENT_SCOPES.items():
-            scopes[name] = history.spans_of_states(_PUBLIC_STATES, max(since, both_until - days * DAY))
-        scopes[LATEST_SCOPE] = history.spans_of_states(_PUBLIC_STATES, max(since, candidates_until - DAY))
+            scopes[name] = experiment.spans_of_states(_PUBLIC_STATES, max(since, both_until - days * DAY))
+        scopes[LATEST_SCOPE] = experiment.spans_of_states(_PUBLIC_STATES, max(since, candidates_until - DAY))
         return scopes
 
     def _ran_until(self, variations: Collection[str]) -> Instant:
@@ -171,7 +171,7 @@ class ExperimentPopulation:
 
         Recent traffic ends then, so harm stays visible after a rollback.
         """
-        traffic = self.history.traffic
-        is_in_experiment = self.history.span.contains(traffic.first)
+        traffic = self.experiment.traffic
+        is_in_experiment = self.experiment.span.contains(traffic.first)
         used = traffic.extent(is_in_experiment & traffic.variation.where(variations.__contains__))
         return used.until if used else 0

@@ -75,15 +75,15 @@ class _WorstUnits:
 
 def worst_traces(population: ExperimentPopulation, candidate: str, metric: Metric | RatioMetric) -> Iterator[UnitTrace]:
     """Yield traces of control and then of the candidate, the worst first. A ratio is ranked by its numerator."""
-    history = population.history
+    experiment = population.experiment
     numerator = metric.parts[0]
     sign = 1 if metric.goal == "decrease" else -1
     cohort = population.cohort(candidate, PHASE_SCOPE, metric.unit)
     values = measure(cohort, numerator, so_far=population.is_provisional).values
     worst_units = pa.concat_tables(side.rows for side in cohort.summarise(_find_worst, values, cohort.weights, sign))
 
-    reader = history.survey.reader_for(population.reader, metric.unit)
-    find_calls = partial(_find_traced_calls, history.contract.flag_key, numerator, worst_units)
+    reader = experiment.survey.reader_for(population.reader, metric.unit)
+    find_calls = partial(_find_traced_calls, experiment.contract.flag_key, numerator, worst_units)
     calls_by_place = defaultdict[int, list[_TracedCall]](list)
     for call in sorted(chain(*reader.map(find_calls, "Finding traces"))):
         calls_by_place[call.place].append(call)

@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple, Self
 
 from contracts.durations import MINUTE
 from unit_metrics.cohorts.entry_tasks import EntryPlan
-from unit_metrics.cuped.unit_histories import UnitHistories
 from unit_metrics.entries.entries import EntryLayout, EntryTable, UnitGroup
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.history.unit_histories import UnitHistories
 from unit_metrics.kernel.spans import TimeSpan, enclosing_span
 from unit_metrics.rows.entry_query import EntryQuery
 from unit_metrics.tasks.engine import Closable, Engine
@@ -48,18 +48,18 @@ class EntrySet:
     def read(
         cls,
         reader: SnapshotReader,
-        history: ExperimentHistory,
+        experiment: FlagExperiment,
         query: EntryQuery,
         histories: UnitHistories | None = None,
     ) -> Self:
         """Run a task for each slice of the units."""
-        reader = history.survey.reader_for(reader, query.unit)
-        call_counts = history.survey.calls_per_part(reader)
+        reader = experiment.survey.reader_for(reader, query.unit)
+        call_counts = experiment.survey.calls_per_part(reader)
         if query.only:  # a few units fit into one task for each part
             reader = reader.for_units(query.only)
             call_counts = [0] * len(reader.parts)
 
-        plan = EntryPlan(history, query, histories or {}, reader.flag.store)
+        plan = EntryPlan(experiment, query, histories or {}, reader.flag.store)
         parts = zip(reader.parts, call_counts, strict=True)
         tasks = [PartTask[Closable](part, task) for part, call_count in parts for task in plan.tasks_for(call_count)]
         return cls(reader.engine, reader.keep(tasks, "Reading events"), plan.layout)

@@ -11,9 +11,9 @@ import pyarrow as pa
 from contracts.flags import Metric
 from contracts.metrics.traits import declares_missing, doubts_free_calls, is_expense
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.cuped.unit_histories import HISTORY_PART
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.measuring import ONLY_UNREADABLE
+from unit_metrics.history.unit_histories import HISTORY_PART
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.lake.metrics import needs_every_value
 

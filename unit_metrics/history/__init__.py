@@ -1,4 +1,5 @@
-"""What happened to a flag over time.
+"""Reads what the whole lake knows about a test's units, beyond the flag's own days.
 
-Start with `survey`, which counts the flag's `traffic`. `history` interprets those counts by the current flag file.
+`values.py` has their metrics before the release, and `assignments.py` their variations of any flag. `period.py` selects
+the time and the files for both. Start with `context.py`.
 """

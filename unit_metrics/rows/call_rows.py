@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 from contracts.durations import Instant
 from contracts.flags import Contract
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, id_lookup, map_lookup, to_microseconds
-from unit_metrics.history.call_reports import REPORT_COLUMNS, encode_reports
+from unit_metrics.experiments.call_reports import REPORT_COLUMNS, encode_reports
 from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.calls import NO_KEY, CallMark, request_keys
 from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded, is_other_unit

@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from contracts.metrics.findings import min_finding_size
 from sinks.formats.arrays import DictionaryColumn, Integers
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.kernel.arrays import Floats, is_set, list_ranges
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.ranges import EventRanges
@@ -32,9 +32,9 @@ class FindingBits:
     """The guardrails whose severity varies, if the flag file does not say what makes their findings."""
 
     @classmethod
-    def of(cls, history: ExperimentHistory) -> Self:
+    def of(cls, experiment: FlagExperiment) -> Self:
         """Cover the reported guardrails, except those whose severe findings a primary or guardrail metric judges."""
-        contract = history.contract
+        contract = experiment.contract
         judged = {
             (part.reads, part.event)
             for metric in contract.all_metrics
@@ -42,8 +42,8 @@ class FindingBits:
             for part in metric.parts
             if all(condition.matches("severe") for condition in part.where if condition.field == "severity")
         }
-        guardrails = sorted(name for kind, name in history.survey.events.keys() - judged if kind == "guardrail")
-        milder = {name for name, counts in history.survey.checks.items() if counts.milder}
+        guardrails = sorted(name for kind, name in experiment.survey.events.keys() - judged if kind == "guardrail")
+        milder = {name for name, counts in experiment.survey.checks.items() if counts.milder}
         doubted = [name for name in guardrails if name in milder - contract.flag.findings.keys()]
         return cls(guardrails, {name: min_finding_size(contract, name) for name in guardrails}, doubted)
 

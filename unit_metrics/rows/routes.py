@@ -11,8 +11,8 @@ import numpy.typing as npt
 from contracts.flag_files.model_names import is_snapshot_of
 from contracts.flags import Route
 from sinks.formats.arrays import DictionaryColumn, Integers
-from unit_metrics.history.call_reports import CallReport, RouteReport
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.call_reports import CallReport, RouteReport
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.calls import CACHE, CallMark, Codes, classify_model, mark_other_models, routes_with_model
 
@@ -31,7 +31,7 @@ class ClassifiedCalls(NamedTuple):
 
 @dataclass(frozen=True)
 class CallClassifier:
-    """Interprets what calls report. It has all that a task needs for this from the flag's history."""
+    """Interprets what calls report. It has all that a task needs for this from the experiment."""
 
     compared: _ComparedRoutes
     numbered: Sequence[str]
@@ -44,19 +44,19 @@ class CallClassifier:
     """The variation, route and event name of the exposures that are flag evaluations."""
 
     @classmethod
-    def of(cls, history: ExperimentHistory, compared: Sequence[str], numbered: Sequence[str]) -> Self:
+    def of(cls, experiment: FlagExperiment, compared: Sequence[str], numbered: Sequence[str]) -> Self:
         """Return the classifier for some compared variations, of which control is the first."""
-        routes = history.contract.variations
-        traffic = history.traffic
+        routes = experiment.contract.variations
+        traffic = experiment.traffic
         rows = np.flatnonzero(traffic.is_evaluation)
         evaluations = traffic.variation.take(rows).zip_with(traffic.route.take(rows), traffic.event.take(rows))
-        planned = {name: history.planned_routes(name) for name in routes}
+        planned = {name: experiment.planned_routes(name) for name in routes}
         return cls(
             compared=_ComparedRoutes({name: routes[name] for name in compared}, compared[0]),
             numbered=numbered,
             planned_routes=planned,
-            planned_since=np.array([_first_answer(history, name, planned.get(name, ())) for name in numbered]),
-            declared_routes=routes_with_model(history.contract),
+            planned_since=np.array([_first_answer(experiment, name, planned.get(name, ())) for name in numbered]),
+            declared_routes=routes_with_model(experiment.contract),
             evaluations={*evaluations.values},
         )
 
@@ -159,9 +159,9 @@ class _ComparedRoutes:
         return is_snapshot_of(route.model_route, alias.model_route)
 
 
-def _first_answer(history: ExperimentHistory, variation: str, planned: Sequence[Route]) -> int:
+def _first_answer(experiment: FlagExperiment, variation: str, planned: Sequence[Route]) -> int:
     """Return when a model of these routes first answered in a variation, from the experiment's start on."""
-    traffic = history.traffic
+    traffic = experiment.traffic
     if variation not in traffic.variation.values:  # saves compiling a pattern for each retired model
         return NEVER
     is_planned = traffic.route.where(
@@ -169,5 +169,5 @@ def _first_answer(history: ExperimentHistory, variation: str, planned: Sequence[
             CallMark.PLANNED_MODEL in classify_model(model, settings, planned, ())
         )
     )
-    is_answer = traffic.is_variation(variation) & ~traffic.is_incident & history.is_since_start
+    is_answer = traffic.is_variation(variation) & ~traffic.is_incident & experiment.is_since_start
     return int(traffic.first[is_planned & is_answer].min(initial=NEVER))

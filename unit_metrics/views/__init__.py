@@ -28,8 +28,8 @@ from sinks.snapshot import (
 from sinks.storage import Storage, location_of, open_storage
 from sinks.time_selection import TimeSelection
 from unit_metrics.cache.store import open_store
-from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.selection import open_experiment
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.experiments.selection import open_experiment
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.lake.connection import closed_on_error, connect_to_snapshot, query_snapshot_tables
 from unit_metrics.lake.flag_views import fact_views
@@ -128,7 +128,7 @@ def read_with_retries[T](
 def read_experiment[T](  # noqa: PLR0913 - options
     lake: str | Path,
     flag: str,
-    read: Callable[[SnapshotReader, ExperimentHistory], T],
+    read: Callable[[SnapshotReader, FlagExperiment], T],
     *,
     experiment: str | None = None,
     checkpoints: Mapping[int, int] | None = None,
@@ -149,8 +149,8 @@ def read_experiment[T](  # noqa: PLR0913 - options
         with open_store(location, flag) if is_repeated else nullcontext() as store:
             snapshot = list_snapshot(storage, flag, longest_window_of(newer) if newer else 0)
             whole = LakePart(location, snapshot, checkpoints, new_metrics, store=store)
-            with open_experiment(whole, experiment, newer, open_engine, progress) as (reader, history):
-                return read(reader, history)
+            with open_experiment(whole, experiment, newer, open_engine, progress) as opened:
+                return read(*opened)
 
     return retry_on_compaction(attempt)
 

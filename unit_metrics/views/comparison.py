@@ -22,8 +22,8 @@ from unit_metrics.cohorts.measurement import measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import EntryTable, UnitGroup
-from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.selection import open_experiment
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.experiments.selection import open_experiment
 from unit_metrics.lake.flag_views import added_columns, metric_columns, view_name
 from unit_metrics.lake.lazy import dataset_by_experiment
 from unit_metrics.rows.profiles import ATTRIBUTES, SEGMENTS, decode_attributes, decode_segments
@@ -108,25 +108,25 @@ def create_comparison_views(connection: duckdb.DuckDBPyConnection, lake: LakePar
 
 
 def read_comparison_rows(
-    reader: SnapshotReader, history: ExperimentHistory, *, with_ids: bool = True, with_profiles: bool = True
+    reader: SnapshotReader, experiment: FlagExperiment, *, with_ids: bool = True, with_profiles: bool = True
 ) -> Iterator[pa.RecordBatch]:
     """Yield the view's rows of one experiment; none if the flag file has no experiment, or no control.
 
     Without profiles, the attributes and segments are not read, and their columns are null. Without IDs, so are
     `unit_id` and `calls`.
     """
-    if history.contract.experiment_key and (control := history.contract.control):
-        phase = history.phase_at(time.time_ns() // 1_000)
+    if experiment.contract.experiment_key and (control := experiment.contract.control):
+        phase = experiment.phase_at(time.time_ns() // 1_000)
         population = ExperimentPopulation(
-            reader, history, phase, control, with_ids=with_ids, with_profiles=with_profiles, is_phase_only=True
+            reader, experiment, phase, control, with_ids=with_ids, with_profiles=with_profiles, is_phase_only=True
         )
         yield from comparison_rows(population)
 
 
 def comparison_rows(population: ExperimentPopulation) -> Iterator[pa.RecordBatch]:
     """Yield the view's rows for a population that was made `with_ids`, a block at a time."""
-    contract = population.history.contract
-    versions = population.history.contracts
+    contract = population.experiment.contract
+    versions = population.experiment.contracts
     columns = _ViewColumns.of(versions)
     units = dict.fromkeys([None, *(metric.unit for metric in contract.all_metrics)])
 
@@ -231,8 +231,8 @@ def _read_rows(
     with_ids = "unit_id" in names or CALLS in names
     flag = replace(lake, snapshot=lake.snapshot.of_flag(flag_key))
     for key in keys:
-        with open_experiment(flag, key, progress=progress) as (reader, history):
-            yield from read_comparison_rows(reader, history, with_ids=with_ids, with_profiles=with_profiles)
+        with open_experiment(flag, key, progress=progress) as (reader, experiment):
+            yield from read_comparison_rows(reader, experiment, with_ids=with_ids, with_profiles=with_profiles)
 
 
 def _numbers(values: GroupValues) -> pa.Array:

@@ -19,8 +19,8 @@ from contracts.flags import Contract, Metric
 from contracts.wire.columns import TIMESTAMP
 from sinks.formats.arrays import DictionaryColumn
 from sinks.time_selection import TimeSelection
-from unit_metrics.history.stored_fields import find_stored_since
-from unit_metrics.history.traffic import TrafficQuery
+from unit_metrics.experiments.stored_fields import find_stored_since
+from unit_metrics.experiments.traffic import TrafficQuery
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.connection import connect_to_snapshot
 from unit_metrics.lake.flag_views import metric_columns, view_name

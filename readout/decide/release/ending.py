@@ -16,11 +16,11 @@ from readout.result import STOP_STEPS, BaseReadout, NextStep
 
 def propose_finish(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan) -> ProposedStep | None:
     """Return the step that retires control; None unless the candidate has all users."""
-    history = flag.history
-    if history.finish or flag.winner != flag.candidate:
+    step_log = flag.step_log
+    if step_log.finish or flag.winner != flag.candidate:
         return None
 
-    expansion = next(step for step in reversed(history.attempt) if step.stage)
+    expansion = next(step for step in reversed(step_log.attempt) if step.stage)
     has_new_harm = readout.next_step in STOP_STEPS and readout.next_step != expansion.readout
     has_signal = any(signal.holds_release and signal.variation != flag.control for signal in readout.signals)
     traffic = observed.traffic.status if observed.traffic else "too_few"
@@ -35,10 +35,10 @@ def propose_finish(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
     waits_for = " ".join(reason for reason, applies in obstacles.items() if applies)
     return ProposedStep(
         kind="finish",
-        split=history.split,
+        split=step_log.split,
         status="early" if waits_for else "ready",
         waits_for=waits_for,
-        is_automatic="finish" in flag.plan.automatic and history.steps[-1].status != "refused",
+        is_automatic="finish" in flag.plan.automatic and step_log.steps[-1].status != "refused",
         due_at=flag.finish_due_at,
     )
 
@@ -88,7 +88,7 @@ def routes_to_keep(flag: PlannedFlag, audiences: Mapping[str, Split] | None) -> 
             warnings[name] = f"Keep {model} working, or give {target} another model: rollbacks still go there."
 
     for name, audience in (_excluded_audiences(flag) if audiences is None else audiences).items():
-        if name in {flag.control, flag.candidate, *flag.history.controls, *flag.file.flag.retired} - {flag.winner}:
+        if name in {flag.control, flag.candidate, *flag.step_log.controls, *flag.file.flag.retired} - {flag.winner}:
             users = audience if audience.serves_candidate else "some users"
             warnings[name] = f"Keep {describe_route(flag.file, name)} while the flag's rule serves it to {users}."
     return warnings
@@ -101,7 +101,7 @@ def _with_step(readout: BaseReadout, step: NextStep | None) -> BaseReadout:
 def _excluded_audiences(flag: PlannedFlag) -> dict[str, Split]:
     """Return what the steps say about the flag's rules: an excluded segment keeps the control of that release."""
     segments_of = dict[str, list[AttributeValue]]()
-    for segment in flag.history.split.excluded:
-        first = next(step for step in flag.history.taken if segment in step.split.excluded)
+    for segment in flag.step_log.split.excluded:
+        first = next(step for step in flag.step_log.taken if segment in step.split.excluded)
         segments_of.setdefault((first.terms or flag.terms).control, []).append(segment)
     return {name: Split.of(0, segments) for name, segments in segments_of.items()}

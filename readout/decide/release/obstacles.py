@@ -40,7 +40,7 @@ def find_obstacles(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
 
     if readout.is_outdated:
         yield Obstacle("blocked", explanation.OUTDATED)
-    elif not flag.history.split.serves_candidate or flag.history.is_stopped:
+    elif not flag.step_log.split.serves_candidate or flag.step_log.is_stopped:
         yield from _before_start(flag, readout)
     elif flag.next_stage:
         yield from _before_growth(flag, flag.next_stage, readout, observed.traffic)
@@ -48,12 +48,12 @@ def find_obstacles(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
 
 def _before_start(flag: PlannedFlag, readout: BaseReadout) -> Iterator[Obstacle]:
     """Yield why the candidate may not get its first users, at the start of a release or after a rollback."""
-    if flag.history.is_control_retired and not flag.history.finish:
+    if flag.step_log.is_control_retired and not flag.step_log.finish:
         yield Obstacle("early", f"{flag.control} runs the route that an earlier release has retired.")
-    last = flag.history.last_taken
+    last = flag.step_log.last_taken
     if last and last.kind == "stop" and last.candidate == flag.control:
         yield Obstacle("early", f"{flag.control} was rolled back, and would get most users again.")
-    if (stop := flag.history.stop) and stop.status != "verified":
+    if (stop := flag.step_log.stop) and stop.status != "verified":
         yield (
             Obstacle("blocked", "The rollback must take effect first.")
             if stop.is_pending
@@ -70,7 +70,7 @@ def _before_start(flag: PlannedFlag, readout: BaseReadout) -> Iterator[Obstacle]
     elif gate and gate.status != "passed":
         yield Obstacle("early", f"{gate_words.headline(gate)}. {gate_words.summary(gate)}")
     # After a rollback, the readout is still about the attempt that has failed.
-    if readout.next_step in STOP_STEPS and not flag.history.is_stopped:
+    if readout.next_step in STOP_STEPS and not flag.step_log.is_stopped:
         yield Obstacle("early", explanation.summary(readout))
 
 
@@ -78,7 +78,7 @@ def _before_growth(
     flag: PlannedFlag, stage: Stage, readout: BaseReadout, traffic: SplitTraffic | None
 ) -> Iterator[Obstacle]:
     """Yield why a running candidate may not get more users."""
-    attempt = flag.history.attempt
+    attempt = flag.step_log.attempt
     if traffic and traffic.status == "differs":
         yield Obstacle("blocked", f"The traffic does not show the split: {describe_traffic(traffic)}.")
     elif attempt[-1].status != "verified" and not (traffic and traffic.status == "shown"):

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.flags import load_contract
 from contracts.releases.commands import command
-from contracts.releases.history import last_stage_step
 from contracts.releases.plan import SHARE_DIGITS, StepKind
 from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.step_log import last_stage_step
 from contracts.releases.steps import OutageRecord, Split, Step
 from contracts.releases.summaries import summarize_releases
 from readout.decide.explain import explanation
@@ -30,7 +30,7 @@ def with_release(readout: BaseReadout, observed: ObservedPlan, unexplained: Sequ
     `unexplained` is the traffic of the candidate that no step accounts for.
     """
     flag = PlannedFlag(load_contract(observed.text, f"{readout.flag_key}.yaml"), tuple(observed.records))
-    share = flag.history.split.share
+    share = flag.step_log.split.share
     shares = {flag.candidate: share, flag.control: round(1 - share, SHARE_DIGITS)}
     variations = [replace(row, planned_share=shares.get(row.name, 0.0)) for row in readout.variations]
     decision = replace(
@@ -50,13 +50,13 @@ def release_progress(
     flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan, unexplained: Sequence[EarlyTraffic]
 ) -> ReleaseProgress:
     """Return where the release is on its plan. A rollback or an exclusion that is due precedes the next stage."""
-    history = flag.history
+    step_log = flag.step_log
     compared = [] if readout.is_outdated else _harmed_segments(readout)
     harmed = [*dict.fromkeys([*compared, *observed.signalled_segments])]
-    harmed = [segment for segment in harmed if segment not in history.split.excluded]
+    harmed = [segment for segment in harmed if segment not in step_log.split.excluded]
     obstacles = [*find_obstacles(flag, readout, observed)]
     planned = _held_while_unguarded(_propose_stage(flag, readout, obstacles, unexplained), readout)
-    if planned and (history.is_stopped or not history.attempt):
+    if planned and (step_log.is_stopped or not step_log.attempt):
         planned = replace(planned, discards=describe_evidence(flag, readout, observed.replaced_units))
     outage = observed.stopped_for
     resumption = _propose_resumption(flag, outage, obstacles) if outage and may_resume(flag, readout, outage) else None
@@ -65,10 +65,10 @@ def release_progress(
         version=flag.file.version,
         candidate=flag.candidate,
         stages=flag.stages,
-        stage=history.stage,
-        is_stopped=history.is_stopped,
-        steps=history.steps,
-        split=history.split,
+        stage=step_log.stage,
+        is_stopped=step_log.is_stopped,
+        steps=step_log.steps,
+        split=step_log.split,
         traffic=observed.traffic,
         pending_traffic=observed.pending_traffic,
         next=_propose_stop_or_exclusion(flag, readout, harmed) or next_stage,
@@ -80,18 +80,18 @@ def release_progress(
         has_responder=observed.has_responder,
         resume=None if observed.is_withdrawn else _propose_undoing(flag, observed, obstacles, next_stage),
         restart=planned if resumption else None,
-        outages=history.outages,
+        outages=step_log.outages,
         candidate_seen_at=observed.candidate_seen_at,
         finish=_held_while_unguarded(propose_finish(flag, readout, observed), readout),
-        cleanup=describe_cleanup(flag, observed.check.audiences) if history.finish else None,
-        is_finished=history.finish is not None,
-        releases=summarize_releases(flag.records, history.experiment_key),
+        cleanup=describe_cleanup(flag, observed.check.audiences) if step_log.finish else None,
+        is_finished=step_log.finish is not None,
+        releases=summarize_releases(flag.records, step_log.experiment_key),
         deadline=flag.stage_deadline,
         served=observed.check.served,
         problems=observed.check.problems,
         audiences=observed.check.audiences,
         resumed=observed.resumed,
-        win=history.win if history.is_return else None,
+        win=step_log.win if step_log.is_return else None,
     )
 
 
@@ -102,13 +102,13 @@ def _propose_stop_or_exclusion(
 
     A rollback is due if the readout proposes it, if the candidate has lost, or if the exclusions would leave no users.
     """
-    history = flag.history
-    split = history.split
-    if history.state not in {"running", "expanded"}:
+    step_log = flag.step_log
+    split = step_log.split
+    if step_log.state not in {"running", "expanded"}:
         return None
 
     remaining = split.without([*harmed, *flag.exclusions])
-    has_lost = readout.next_step == "keep_control" and history.stage != "expand"
+    has_lost = readout.next_step == "keep_control" and step_log.stage != "expand"
     is_harmful = readout.next_step == "roll_back" and not readout.is_outdated
     if is_harmful or has_lost or not remaining.serves_candidate:
         reason = explanation.brief(readout)
@@ -134,20 +134,20 @@ def _propose_stage(
         return None
 
     step = _stage_step(stage, flag.split_of(stage), obstacles)
-    if flag.history.split.serves_candidate:
+    if flag.step_log.split.serves_candidate:
         because = "" if obstacles else explanation.brief(readout)
-        win = flag.history.win if flag.history.is_return and not flag.history.is_stopped else None
+        win = flag.step_log.win if flag.step_log.is_return and not flag.step_log.is_stopped else None
         returns_to = win.number if win else None
         return replace(step, because=because, is_automatic=_is_automatic(flag, stage), returns_to=returns_to)
     if any(traffic.variation == flag.candidate for traffic in unexplained):
         return replace(step, because=f"Users have had {flag.candidate} before, but this lake has no step for that.")
-    return replace(step, is_automatic=_is_automatic(flag, stage) and flag.history.is_first_attempt)
+    return replace(step, is_automatic=_is_automatic(flag, stage) and flag.step_log.is_first_attempt)
 
 
 def _propose_resumption(flag: PlannedFlag, outage: OutageRecord, obstacles: Sequence[Obstacle]) -> ProposedStep | None:
     """Return the step that resumes the stopped stage, or a winner's canary. Like any restart, it needs an approval."""
-    stopped = last_stage_step(flag.history.attempt)
-    if win := flag.history.win:
+    stopped = last_stage_step(flag.step_log.attempt)
+    if win := flag.step_log.win:
         step = replace(_stage_step("canary", flag.split_of("canary"), obstacles), returns_to=win.number)
     elif stopped:
         step = _stage_step(stopped.kind, _split_before_stop(flag, stopped), obstacles)
@@ -163,10 +163,10 @@ def _propose_undoing(
 
     A rollback can make things worse, so a reason overrules every obstacle to this step, even an open signal.
     """
-    history = flag.history
-    reached = last_stage_step(history.last_attempt)
+    step_log = flag.step_log
+    reached = last_stage_step(step_log.last_attempt)
     has_lost = flag.retired == flag.candidate
-    if not history.is_stopped or has_lost or reached is None:
+    if not step_log.is_stopped or has_lost or reached is None:
         return None
     is_urgent = any(problem.code == "rollback_failing" for problem in observed.check.problems)
     if restart and reached.kind == restart.kind:
@@ -180,7 +180,7 @@ def _propose_undoing(
 
 def _split_before_stop(flag: PlannedFlag, stage: Step) -> Split:
     """Return the split of a stopped stage, with all exclusions since."""
-    return stage.split.without([*flag.history.split.excluded, *flag.exclusions])
+    return stage.split.without([*flag.step_log.split.excluded, *flag.exclusions])
 
 
 def _held_while_unguarded(step: ProposedStep | None, readout: BaseReadout) -> ProposedStep | None:
@@ -201,9 +201,9 @@ def _stage_step(stage: StepKind, split: Split, obstacles: Sequence[Obstacle]) ->
 
 def _is_automatic(flag: PlannedFlag, kind: StepKind) -> bool:
     """Return whether a step needs no approval. After a rollback or a refusal, a person must look at the flag first."""
-    history = flag.history
-    was_refused = bool(history.steps) and history.steps[-1].status == "refused"
-    if kind not in flag.plan.automatic or history.is_stopped:
+    step_log = flag.step_log
+    was_refused = bool(step_log.steps) and step_log.steps[-1].status == "refused"
+    if kind not in flag.plan.automatic or step_log.is_stopped:
         return False
     return kind == "stop" or not was_refused  # a refusal does not keep a rollback from being automatic
 

@@ -6,8 +6,8 @@ A provider's failures say nothing about the users before them. Any other harm do
 from collections.abc import Iterable
 
 from contracts.flag_files.exclusions import AttributeValue
-from contracts.releases.history import last_stage_step
 from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.step_log import last_stage_step
 from contracts.releases.steps import OutageRecord, Split, Step
 from contracts.times import to_datetime
 from readout.format import count_units, moment
@@ -18,17 +18,17 @@ from signals.signal import Signal
 
 def find_outage(flag: PlannedFlag, signals: Iterable[Signal]) -> OutageRecord | None:
     """Return the failures during which the attempt was stopped; None if the candidate has caused other harm too."""
-    history = flag.history
-    stage = last_stage_step(history.attempt)
-    if stage is None or not history.is_stopped or history.finish:
+    step_log = flag.step_log
+    stage = last_stage_step(step_log.attempt)
+    if stage is None or not step_log.is_stopped or step_log.finish:
         return None
 
-    excluded = {f"{segment.attribute}={segment.value}" for segment in history.split.excluded}
+    excluded = {f"{segment.attribute}={segment.value}" for segment in step_log.split.excluded}
     of_stage = (signal for signal in signals if signal.time >= stage.since_us and signal.segment not in excluded)
     harms = [
         signal for signal in of_stage if signal.severity == "severe" and signal.variation in {flag.candidate, None}
     ]
-    stop = next(step for step in history.steps if step.kind == "stop" and step.number > stage.number)
+    stop = next(step for step in step_log.steps if step.kind == "stop" and step.number > stage.number)
     causes = [signal for signal in harms if _has_caused(signal, stop)]
     if not causes or not all(map(is_about_failures, harms)):
         return None
@@ -39,15 +39,15 @@ def find_outage(flag: PlannedFlag, signals: Iterable[Signal]) -> OutageRecord | 
 
 def may_resume(flag: PlannedFlag, readout: BaseReadout, outage: OutageRecord) -> bool:
     """Return whether the evidence from before an outage still holds. A winner is no longer compared with control."""
-    stage = last_stage_step(flag.history.attempt)
+    stage = last_stage_step(flag.step_log.attempt)
     has_same_control = stage is None or stage.terms is None or stage.terms.has_same_control(flag.terms)
-    return (has_same_control or flag.history.win is not None) and not _was_worse_before(readout, outage)
+    return (has_same_control or flag.step_log.win is not None) and not _was_worse_before(readout, outage)
 
 
 def explain_resumption(flag: PlannedFlag, outage: OutageRecord) -> str:
     """Say why the candidate needs no new test, and which time is left out."""
     cause = f"was rolled back for failures (incident {outage.incident_id[:8]}). Its route is unchanged"
-    if win := flag.history.win:
+    if win := flag.step_log.win:
         won_at = moment(win.since or win.approved_at)
         return f"{flag.candidate} got all users on {won_at} UTC, and {cause}, so it needs no new test."
     return (
@@ -62,7 +62,7 @@ def describe_evidence(flag: PlannedFlag, readout: BaseReadout, replaced_units: i
     if isinstance(readout, FullReadout):  # units that came after the rollback are not compared
         units = sum(period.control_units + period.units for period in readout.periods if period.weight) or units
     parts = [count_units(units, flag.file.assignment_unit)] if units else []
-    if flag.history.win:
+    if flag.step_log.win:
         parts.append(f"the win of {flag.candidate}")
     return " and ".join(parts)
 

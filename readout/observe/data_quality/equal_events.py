@@ -50,7 +50,7 @@ def with_equal_events(losses: RecordLosses, population: ExperimentPopulation, en
     With a timestamp, they are dropped as copies. Without a timestamp, they all count; that number has only outcomes
     that a metric reads, and no rerouted records.
     """
-    contract = population.history.contract
+    contract = population.experiment.contract
     names = sorted({metric.event for metric in contract.plain_metrics if metric.event})
 
     counts = population.reader.map(_EqualEventCounter(contract.flag_key, names, entered.since))

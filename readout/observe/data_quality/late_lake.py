@@ -10,7 +10,7 @@ from sinks.committing.lineage import read_creation_time
 from sinks.committing.manifest import Manifest
 from sinks.storage import open_storage
 from unit_metrics.cohorts.population import ExperimentPopulation
-from unit_metrics.history.silences import MIN_EXPECTED_HITS
+from unit_metrics.experiments.silences import MIN_EXPECTED_HITS
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 
 _UNITS_BY_CHANCE: Final = 2
@@ -19,7 +19,7 @@ _UNITS_BY_CHANCE: Final = 2
 
 def find_time_before_lake(population: ExperimentPopulation, entered: TimeSpan) -> TimeSpan | None:
     """Return the span from the start of the phase until all partitions have records; None if no units seem lost."""
-    phase = population.history.spans_of_states([population.phase], min(population.candidates.values(), default=0))
+    phase = population.experiment.spans_of_states([population.phase], min(population.candidates.values(), default=0))
     if not phase or phase[0].since == ALL_TIME.since:  # without states, a test begins with its first exposure
         return None
     start = phase[0].since

@@ -17,7 +17,7 @@ from readout.observed import RecordLosses, StrayRecords, StrayUnits, UnitlessRec
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.population import ExperimentPopulation
-from unit_metrics.history.calendar import look_back
+from unit_metrics.experiments.calendar import look_back
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.views import count_unaccounted
 
@@ -62,12 +62,12 @@ def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> t
 
 def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]:
     """Say where a flag's records went, for a readout in which no unit counts."""
-    history = population.history
-    traffic = population.history.traffic
+    experiment = population.experiment
+    traffic = population.experiment.traffic
     calls_by_place = Counter[str]()
     for time, calls in zip(traffic.first.tolist(), traffic.calls.tolist(), strict=True):
         calls_by_place[population.explain_no_entry(time)] += calls
-    if history.covered != ALL_TIME:  # only some of those calls were read
+    if experiment.covered != ALL_TIME:  # only some of those calls were read
         del calls_by_place["in another experiment"]
     if calls_by_place:
         places = join_names(f"{count_of(count, 'exposure')} {place}" for place, count in calls_by_place.items())
@@ -87,13 +87,13 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
 def describe_deleted(population: ExperimentPopulation, first_entry: Instant) -> Iterator[str]:
     """Say which units or metric values a readout lacks because retention has deleted their rows."""
     horizon = population.horizon
-    history = population.history
+    experiment = population.experiment
     if first_entry < horizon.facts_since + DAY:  # the test probably began before the retention limit
         deleted = day(to_datetime(horizon.facts_since))
         yield f"Units from before {deleted} are not counted: their facts were deleted (EVIDENCE_KEEP_FACTS)."
 
-    metrics = history.contract.plain_metrics
-    known_since = {metric.name: horizon.kept_since(metric, history) for metric in metrics}
+    metrics = experiment.contract.plain_metrics
+    known_since = {metric.name: horizon.kept_since(metric, experiment) for metric in metrics}
     if incomplete := [name for name, since in known_since.items() if since > first_entry]:
         deleted = day(to_datetime(max(known_since.values())))
         names = join_names(label(name).lower() for name in incomplete)
@@ -103,10 +103,10 @@ def describe_deleted(population: ExperimentPopulation, first_entry: Instant) -> 
 def lacks_deciding_data(population: ExperimentPopulation, entered: TimeSpan | None) -> bool:
     """Return whether retention has deleted units of the compared phase, or their values of a deciding metric."""
     horizon = population.horizon
-    history = population.history
-    contract = history.contract
+    experiment = population.experiment
+    contract = experiment.contract
 
-    experiment_start = history.calendar.starts.get(contract.experiment_key or "", 0)
+    experiment_start = experiment.calendar.starts.get(contract.experiment_key or "", 0)
     phase_starts = (since for state, since in contract.states if state == population.phase)
     start = next(phase_starts, experiment_start)
     if max([start, *population.candidates.values()]) < horizon.facts_since:
@@ -115,12 +115,12 @@ def lacks_deciding_data(population: ExperimentPopulation, entered: TimeSpan | No
     if entered is None:
         return False
     deciding = [part for metric in contract.all_metrics if metric.role != "other" for part in metric.parts]
-    return any(horizon.kept_since(metric, history) > entered.since for metric in deciding)
+    return any(horizon.kept_since(metric, experiment) > entered.since for metric in deciding)
 
 
 def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> Iterator[str]:
     """Say until when a readout uses facts in place of events: those were deleted, or stored in an early lake format."""
-    traffic = population.history.traffic
+    traffic = population.experiment.traffic
     early_format = traffic.extent(traffic.unit.where(lambda name: name is None))  # it did not store assignment units
     early_format_until = early_format.until if early_format else 0
     deleted_until = population.horizon.events_since
@@ -134,15 +134,15 @@ def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> I
 
 def _read_letters_of_phase(population: ExperimentPopulation) -> list[LetterCount]:
     """Count the missing dead letters. If outcomes seem to lack their exposure, also search the preceding weeks."""
-    history = population.history
+    experiment = population.experiment
     first_comparison_start = min(population.candidates.values(), default=0)
-    spans = history.spans_of_states([population.phase], first_comparison_start)
+    spans = experiment.spans_of_states([population.phase], first_comparison_start)
     missing = MissingLetters(population)
     letters = missing.count(population.reader, spans)
 
-    since, until = history.covered
+    since, until = experiment.covered
     if since != ALL_TIME.since and any(group.reason == "no_exposure" for group in letters):
-        with_earlier_weeks = TimeSelection([(since - look_back(history.contract), until)])
+        with_earlier_weeks = TimeSelection([(since - look_back(experiment.contract), until)])
         with population.reader.reopen(with_earlier_weeks) as reader:
             letters = missing.count(reader, spans)
 

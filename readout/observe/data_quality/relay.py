@@ -39,7 +39,7 @@ def with_relay_losses(
     losses: RecordLosses, relay: RelayLosses, population: ExperimentPopulation, entered: TimeSpan
 ) -> RecordLosses:
     """Add the records that the relay lost between the first entry and the end of the last unit's metric windows."""
-    contract = population.history.contract
+    contract = population.experiment.contract
     metrics = _metrics_of_events(contract)
     until = entered.until + max((metric.window_us for metric in metrics), default=0)
 
@@ -102,7 +102,7 @@ def _may_read(metric: Metric, event: LostEvent) -> bool:
 def _count_unreadable(population: ExperimentPopulation, metric: Metric, entered: TimeSpan) -> int:
     """Count the outcomes in the test whose value of a metric's field the relay could not read as a number."""
     parameters = {
-        "flag_key": population.history.contract.flag_key,
+        "flag_key": population.experiment.contract.flag_key,
         "event": metric.event,
         "has_other_unit": metric.unit is not None,
         "since": entered.since,

@@ -17,8 +17,8 @@ from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.attribute_names import read_attribute_names
-from unit_metrics.history.silences import MIN_EXPECTED_HITS
+from unit_metrics.experiments.attribute_names import read_attribute_names
+from unit_metrics.experiments.silences import MIN_EXPECTED_HITS
 from unit_metrics.kernel.outside_events import checks_requests
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.conditions import field_sql, in_entries, in_map
@@ -141,7 +141,7 @@ def _read_delivered(population: ExperimentPopulation, metric: Metric, entered: T
         rows = f"SELECT unit_id, event_time, true AS has_field FROM {relation_name(metric)}"
     else:
         rows = _EVENTS.format(in_entries=field_sql(metric, in_entries), in_map=field_sql(metric, in_map))
-        parameters |= {"flag_key": population.history.contract.flag_key, "event": metric.event}
+        parameters |= {"flag_key": population.experiment.contract.flag_key, "event": metric.event}
         parameters["with_unassigned"] = metric.about == "unit"
     [counts] = population.reader.undivided.query(_SUMMARY.format(rows=rows), parameters)
     return _DeliveredRows(*counts)
@@ -185,7 +185,7 @@ def _unit_problem(population: ExperimentPopulation, cohort: Cohort, metric: Metr
         assigned_units = population.cohort(cohort.names.candidate).units
         if not any(map(len, assigned_units)):  # no exposure yet that could have had the attribute
             return None
-        others = ", ".join(read_attribute_names(population.reader, population.history.contract.flag_key)[:10])
+        others = ", ".join(read_attribute_names(population.reader, population.experiment.contract.flag_key)[:10])
         return f"no exposure has the attribute {metric.unit}" + (f"; exposures have: {others}" if others else "")
 
     largest_share = members.of_largest / members.total

@@ -8,12 +8,12 @@ from contracts.durations import Instant
 from contracts.flags import Contract
 from contracts.times import to_datetime
 from readout.live_result import ModelHealth, RecentActivity, UsualFigure
-from signals.route_histories import read_histories, with_accepted_changes
+from signals.route_baselines import read_baselines, with_accepted_changes
 from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.kinds import detectors_of
 from signals.rules.own_past import ALONE_SHARE
 from signals.signal import HarmKind
-from signals.statistics.usual import RouteHistory
+from signals.statistics.usual import RouteBaseline
 from signals.store import IssueReview
 from sinks.storage import Storage
 
@@ -36,22 +36,22 @@ def read_model_health(  # noqa: PLR0913, PLR0917 - one argument for each source
     `planned` is the variation to which a release plan gives all users. It counts if the traffic shows none.
     """
     rule = next((rule for rule in detectors_of(contract) if isinstance(rule, GrossHarmDetector)), None)
-    histories: Mapping[str, RouteHistory] = {}
+    baselines: Mapping[str, RouteBaseline] = {}
     if rule:
         accepted = [(signal, ack.time) for signal, ack in reviews.values() if ack and signal.unusual]
-        histories = with_accepted_changes(read_histories(storage, contract.flag_key), accepted)
+        baselines = with_accepted_changes(read_baselines(storage, contract.flag_key), accepted)
 
-    variation = _main_variation(activity) if activity.variations else _last_used(histories)
+    variation = _main_variation(activity) if activity.variations else _last_used(baselines)
     variation = variation or planned
     if variation is None or variation not in contract.variations:
         return None
 
-    history = histories.get(variation, RouteHistory())
+    baseline = baselines.get(variation, RouteBaseline())
     figures = {}
     for kind, shown in _SHOWN.items():
-        hours = [hour for hour in history.hours_at(now, kind) if kind in hour.figures]
+        hours = [hour for hour in baseline.hours_at(now, kind) if kind in hour.figures]
         values = {to_datetime(hour.start): getattr(hour.figures[kind], shown) for hour in hours}
-        if rule and (usual := history.usual_at(now, kind)):
+        if rule and (usual := baseline.usual_at(now, kind)):
             limit = rule.own_past(kind).limit(usual)
             low, typical, high = (getattr(part, shown) for part in (usual.best, usual.typical, usual.worst))
             figures[kind] = UsualFigure(low, typical, high, getattr(limit, shown), values)
@@ -72,8 +72,8 @@ def _main_variation(activity: RecentActivity) -> str | None:
     return name if count > ALONE_SHARE * counts.total() else None
 
 
-def _last_used(histories: Mapping[str, RouteHistory]) -> str | None:
+def _last_used(baselines: Mapping[str, RouteBaseline]) -> str | None:
     """Return the variation of the newest summarised hour; None if that hour had several."""
-    last_hours = {name: history.hours[-1].start for name, history in histories.items() if history.hours}
+    last_hours = {name: baseline.hours[-1].start for name, baseline in baselines.items() if baseline.hours}
     newest = [name for name, start in last_hours.items() if start == max(last_hours.values())]
     return newest[0] if len(newest) == 1 else None

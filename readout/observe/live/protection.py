@@ -31,7 +31,7 @@ from signals.rule_fit import unnoticed_time
 from signals.rules.kinds import detectors_of
 from signals.unit_values.observing import RANDOMISED_STATES, as_compared
 from sinks.responder_presence import ResponderMode, ResponderPresence, running_responders
-from unit_metrics.history.traffic import TrafficCounts
+from unit_metrics.experiments.traffic import TrafficCounts
 
 _THIN_TRAFFIC_TIME: Final = 7 * DAY
 
@@ -104,7 +104,7 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
         name: rule for name, rule in contract.rollback_rules.items() if _can_fire(rule, state, has_control=has_control)
     }
 
-    # Between tests, the rule for gross harm needs a history instead of a control.
+    # Between tests, the rule for gross harm needs a baseline instead of a control.
     learning = []
     if health and health.rule and not has_control:
         if health.usual:

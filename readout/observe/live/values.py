@@ -50,7 +50,7 @@ class _ProvisionalSums(NamedTuple):
 
 def read_provisional_metrics(population: ExperimentPopulation) -> list[ProvisionalMetric]:
     """Return every metric over all units of the compared phase, unweighted, whether or not their windows have ended."""
-    metrics = metrics_by_role(population.history.contract)
+    metrics = metrics_by_role(population.experiment.contract)
     rows = [_read_metric(population, metric) for metric in metrics]
 
     # Means of one field are shown alike, whatever their windows.
@@ -67,7 +67,7 @@ def provisional_values(population: ExperimentPopulation, metric: Metric | RatioM
     if isinstance(metric, RatioMetric):
         numerator, denominator = (provisional_values(population, part) for part in metric.parts)
         return partial(read_ratio, numerator=numerator, denominator=denominator)
-    return partial(_values_since, metric=metric, since=population.horizon.known_since(metric, population.history))
+    return partial(_values_since, metric=metric, since=population.horizon.known_since(metric, population.experiment))
 
 
 def _read_metric(population: ExperimentPopulation, metric: Metric | RatioMetric) -> ProvisionalMetric:
@@ -124,7 +124,7 @@ def _read_source(population: ExperimentPopulation, metric: Metric, *, has_rows: 
         newest = population.horizon.by_table[metric.name]
         return SourceStatus(metric.table.path, metric.field, _to_moment(newest) if newest else None)
 
-    events = population.history.survey.events
+    events = population.experiment.survey.events
     last_seen = {
         name: counts.times.high
         for (kind, name), counts in events.items()
@@ -136,7 +136,7 @@ def _read_source(population: ExperimentPopulation, metric: Metric, *, has_rows: 
 
     seen_at = _to_moment(last_seen[metric.event])
     if metric.field and not has_rows:
-        parameters = {"flag_key": population.history.contract.flag_key, "kind": metric.reads, "name": metric.event}
+        parameters = {"flag_key": population.experiment.contract.flag_key, "kind": metric.reads, "name": metric.event}
         fields = sorted({name for (name,) in population.reader.query(_FIELDS, parameters)})
         if metric.read(dict.fromkeys(fields, 1.0)) is None:
             return SourceStatus(metric.event, metric.field, seen_at, other_fields=fields[:_MAX_NAMES])

@@ -5,18 +5,18 @@ from contracts.flags import Metric, RatioMetric
 from contracts.times import format_time
 from readout.observed import metrics_by_role
 from sinks.sql_text import literal, quote_identifier
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.lake.flag_views import view_name
 from unit_metrics.views.comparison import CALLS, comparison_columns
 
 
-def analyst_query(history: ExperimentHistory, final_at: Instant | None) -> str:
+def analyst_query(experiment: FlagExperiment, final_at: Instant | None) -> str:
     """Return a query that gives the units and the metrics of control and of each candidate.
 
     `final_at` is the planned end of the test, if its final analysis is due.
     """
-    contract = history.contract
-    columns = comparison_columns(history.contracts)
+    contract = experiment.contract
+    columns = comparison_columns(experiment.contracts)
     # The view's column `unit` is NULL for an assigned unit, and names the attribute for a customer or similar.
     selected = ["candidate", "variation", "count(*) FILTER (unit IS NULL) AS units"]
     for metric in metrics_by_role(contract):

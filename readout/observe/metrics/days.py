@@ -40,7 +40,7 @@ def days_with_values(cohort: Cohort, due: ControlAndCandidate[DueUnits], phase: 
 
     # Outages do not count. The first and the last hour with values always stay, because the duration runs between them.
     is_first_or_last = np.isin(counted_hours, hours_with_values[[0, -1]])
-    is_offline = is_during(cohort.history.spans_of_states(["offline"]), counted_hours * HOUR)
+    is_offline = is_during(cohort.experiment.spans_of_states(["offline"]), counted_hours * HOUR)
     return _total_hours(counted_hours[~is_offline | is_first_or_last], hours_with_values) / _HOURS_PER_DAY
 
 
@@ -70,7 +70,7 @@ def _hours_of_both(cohort: Cohort) -> Integers:
 
     An uptime probe always gets the same variation, so hours with only the probe's calls are left out.
     """
-    traffic = cohort.history.traffic
+    traffic = cohort.experiment.traffic
     control, candidate = (_distinct_hours([traffic.first[traffic.is_variation(name)]]) for name in cohort.names)
     return np.intersect1d(control, candidate)
 

@@ -16,7 +16,7 @@ def read_field_use(
     cohort: Cohort, metric: Metric | RatioMetric, read_values: ReadValues
 ) -> dict[str, ControlAndCandidate[FieldUse]]:
     """Return the use of the field by the name of each part of a metric, for the parts that `may_ignore_zeros`."""
-    call_event = cohort.history.contract.call_event
+    call_event = cohort.experiment.contract.call_event
     return {
         part.name: cohort.summarise(_sum_field_use, part, read_values, call_event)
         for part in metric.parts

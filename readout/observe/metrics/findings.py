@@ -12,13 +12,13 @@ from readout.observed import SamplePair, SevereFindings
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.rows.findings import FindingBits
 
 
 def sample_findings(cohort: Cohort) -> Iterator[SevereFindings]:
     """Yield all severe findings, then the confirmed findings; for all guardrails together, and for each guardrail."""
-    bits = FindingBits.of(cohort.history)
+    bits = FindingBits.of(cohort.experiment)
     if not bits.guardrails:
         return
     for is_confirmed, masks in _find_masks(cohort, bits, "findings"):
@@ -30,7 +30,7 @@ def sample_findings(cohort: Cohort) -> Iterator[SevereFindings]:
 
 def sample_low_values(cohort: Cohort) -> Iterator[SevereFindings]:
     """Yield each doubted check's severe events that are too low for a finding, as if they were findings."""
-    bits = FindingBits.of(cohort.history)
+    bits = FindingBits.of(cohort.experiment)
     if not bits.doubted:
         return
     for is_confirmed, masks in _find_masks(cohort, bits, "low_values"):
@@ -38,10 +38,10 @@ def sample_low_values(cohort: Cohort) -> Iterator[SevereFindings]:
             yield SevereFindings([name], is_confirmed, *_sample_marks(cohort, "low_values", mask))
 
 
-def find_high_passes(history: ExperimentHistory) -> list[str]:
+def find_high_passes(experiment: FlagExperiment) -> list[str]:
     """Return the checks that have high passes, if the flag file does not say what makes their findings."""
-    declared = history.contract.flag.findings
-    checks = sorted(history.survey.checks.items())
+    declared = experiment.contract.flag.findings
+    checks = sorted(experiment.survey.checks.items())
     return [
         name for name, counts in checks if name not in declared and has_high_passes(counts.high_passes, counts.events)
     ]

@@ -12,8 +12,8 @@ from readout.observe.metrics.variance_reduction import differed_before
 from readout.observed import SamplePair, UnusedHistory
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from unit_metrics.cohorts.values import GroupValues, ReadValues
-from unit_metrics.cuped.unit_histories import UnitHistories
 from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.unit_histories import UnitHistories
 from unit_metrics.tasks.distribution import WeightedDistribution
 
 _ORDINARY_SHARE: Final = 0.99
@@ -43,7 +43,7 @@ def choose_history_use(sampler: MetricSampler, metric: Metric | RatioMetric, his
         return HistoryUse(unused=UnusedHistory("quantile" if metric.quantile else "absent") if is_stated else None)
 
     adjusted = replace(sampler, uses_history=True).pair()
-    if differed_before(adjusted, sampler.cohort.history.contract):
+    if differed_before(adjusted, sampler.cohort.experiment.contract):
         unused = UnusedHistory("differed", _sample_histories(sampler, metric))
         return HistoryUse(second_reading=adjusted if is_wanted else None, unused=unused)
     if adjusted.control.adjustment:

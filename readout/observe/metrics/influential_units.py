@@ -161,7 +161,7 @@ class InfluenceFinder:
     def _look_up_ids(self, attribute: str | None, hashes: Sequence[int]) -> list[str]:
         """Look up the IDs that have these hashes, in one pass over the lake. Entries store only hashes."""
         if unknown := [hashed for hashed in hashes if (attribute, hashed) not in self._names]:
-            flag_key = self.population.history.contract.flag_key
+            flag_key = self.population.experiment.contract.flag_key
             parameters = {"flag_key": flag_key, "attribute": attribute, "hashes": unknown, "count": len(unknown)}
             names = {row[0]: row[1] for row in self.population.reader.query(_IDS_BY_HASH, parameters)}
             self._names.update({(attribute, hashed): names.get(hashed, "(deleted)") for hashed in unknown})

@@ -109,7 +109,7 @@ class TimeSampler:
     def _unknown_entries(self) -> list[TimeSpan]:
         """Return the entry times of the units whose events the lake lacks. Facts do not say when events happened."""
         horizon = self.cohort.horizon
-        known_since = max(horizon.known_since(part, self.cohort.history) for part in self.metric.parts)
+        known_since = max(horizon.known_since(part, self.cohort.experiment) for part in self.metric.parts)
         uncovered = chain(*(measured.uncovered for measured in self.measurements))
         return [TimeSpan(0, max(known_since, horizon.events_since)), *uncovered]
 

@@ -12,7 +12,7 @@ from readout.observe.metrics.samples import Subset
 from sinks.formats.arrays import Integers, Rows
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.tasks.reader import SnapshotReader
 
 _MAX_ATTRIBUTES: Final = 8
@@ -52,37 +52,37 @@ class Segment(NamedTuple):
     """What would leave these units out of the test; None for the units that are in no named segment."""
 
 
-def choose_attributes(history: ExperimentHistory) -> tuple[list[str], list[str]]:
+def choose_attributes(experiment: FlagExperiment) -> tuple[list[str], list[str]]:
     """Return the attributes that form segments, and the attributes that are IDs.
 
     Segments use the attributes that the flag file lists. Without a list, they use the attributes with few distinct
     values. An attribute that is the unit of a metric, such as `customer_id`, is always an ID.
     """
-    contract = history.contract
+    contract = experiment.contract
     metric_units = [*dict.fromkeys(metric.unit for metric in contract.all_metrics if metric.unit)]
     if contract.attributes is not None:
         return [name for name in contract.attributes if name not in metric_units], metric_units
 
-    forms_segments = history.survey.attributes
+    forms_segments = experiment.survey.attributes
     names = [name for name in forms_segments if name not in metric_units]
     attributes = [name for name in names if forms_segments[name]]
     ids = [name for name in names if not forms_segments[name]]
     return attributes[:_MAX_ATTRIBUTES], [*metric_units, *ids[:_MAX_ATTRIBUTES]]
 
 
-def choose_segment_names(reader: SnapshotReader, history: ExperimentHistory, attributes: Sequence[str]) -> list[str]:
+def choose_segment_names(reader: SnapshotReader, experiment: FlagExperiment, attributes: Sequence[str]) -> list[str]:
     """Return the most frequent names in the `segments` of exposures.
 
     Names that decide eligibility, or that repeat the value of one of the `attributes`, are left out.
     """
-    contract = history.contract
-    if not history.traffic.has_segments:
+    contract = experiment.contract
+    if not experiment.traffic.has_segments:
         return []
     parameters = {
         "flag_key": contract.flag_key,
         "attributes": [*attributes, ""],  # an empty list would have no type
         "left_out": [*contract.excluded_segments, contract.eligible_segment or ""],
-        "one_in": max(int(history.traffic.calls.sum()) // _SAMPLE_SIZE, 1),  # reads every nth unit
+        "one_in": max(int(experiment.traffic.calls.sum()) // _SAMPLE_SIZE, 1),  # reads every nth unit
     }
     return most_frequent(reader.query(_NAMES, parameters))[:_MAX_SEGMENT_NAMES]
 

@@ -8,8 +8,8 @@ from typing import Final
 from contracts.durations import DAY, Instant
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.flag_files.fields import SegmentRule
-from contracts.releases.history import last_stage_step
 from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.step_log import last_stage_step
 from contracts.releases.steps import OutageRecord, Step
 from contracts.times import MAX_TIME, to_datetime, to_microseconds
 from readout.decide.release.resumption import find_outage
@@ -23,8 +23,8 @@ from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.responder_presence import read_presences, running_responders
 from sinks.sql_text import literal
 from sinks.storage import open_storage
-from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.selection import covering
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.experiments.selection import covering
 from unit_metrics.kernel.eligibility import is_excluded_sql
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
@@ -63,7 +63,7 @@ _UNITS_OF_STAGE: Final = """
 
 def observe_plan(  # noqa: PLR0913 - one argument for each source
     reader: SnapshotReader,
-    history: ExperimentHistory,
+    experiment: FlagExperiment,
     flag: PlannedFlag,
     signals: Sequence[Signal],
     now: datetime,
@@ -77,9 +77,12 @@ def observe_plan(  # noqa: PLR0913 - one argument for each source
     storage = open_storage(reader.whole.location)
     responders = running_responders(read_presences(storage), now)
     expected = flag.contract()
-    workers_have_plan = (expected.flag, expected.experiment) == (history.contract.flag, history.contract.experiment)
-    current = _shown_before(flag, earlier) or _read_traffic(reader, history, flag, flag.history.current)
-    pending = _read_traffic(reader, history, flag, flag.history.pending)
+    workers_have_plan = (expected.flag, expected.experiment) == (
+        experiment.contract.flag,
+        experiment.contract.experiment,
+    )
+    current = _shown_before(flag, earlier) or _read_traffic(reader, experiment, flag, flag.step_log.current)
+    pending = _read_traffic(reader, experiment, flag, flag.step_log.pending)
     check = read_check(storage, flag.file.flag_key)
     is_checked = check.version == flag.file.version and any(responder.mode == "rolls_back" for responder in responders)
     outage = find_outage(flag, signals)
@@ -95,14 +98,14 @@ def observe_plan(  # noqa: PLR0913 - one argument for each source
         has_test="ab" in flag.stages,
         expands_unproven=flag.plan.at_deadline == "expand",
         is_withdrawn=flag.file.version in PlanWithdrawals(storage).withdrawn(to_microseconds(now)),
-        candidate_seen_at=_candidate_seen_at(reader, history, flag),
+        candidate_seen_at=_candidate_seen_at(reader, experiment, flag),
         check=check if is_checked else ReleaseCheck(),
-        resumed=find_resumed(reader, history.traffic, flag, check.audiences or ()),
-        stopped_for=_from_first_failure(outage, history, flag.candidate) if outage else None,
-        outages=flag.history.outages,
-        attempt_since=flag.history.attempt[0].since if flag.history.attempt else None,
+        resumed=find_resumed(reader, experiment.traffic, flag, check.audiences or ()),
+        stopped_for=_from_first_failure(outage, experiment, flag.candidate) if outage else None,
+        outages=flag.step_log.outages,
+        attempt_since=flag.step_log.attempt[0].since if flag.step_log.attempt else None,
         replaced_units=_count_replaced_units(reader, flag),
-        is_return=flag.history.is_return,
+        is_return=flag.step_log.is_return,
         first_stage=flag.plan.stages[0],
     )
 
@@ -111,13 +114,13 @@ def _shown_before(flag: PlannedFlag, earlier: ObservedPlan | None) -> SplitTraff
     """Return the traffic of an earlier observation, if it has shown the step that is still the current step."""
     if earlier is None or earlier.traffic is None or earlier.traffic.status != "shown":
         return None
-    earlier_step = PlannedFlag(flag.file, tuple(earlier.records)).history.current
-    return earlier.traffic if earlier_step == flag.history.current else None
+    earlier_step = PlannedFlag(flag.file, tuple(earlier.records)).step_log.current
+    return earlier.traffic if earlier_step == flag.step_log.current else None
 
 
-def _from_first_failure(outage: OutageRecord, history: ExperimentHistory, candidate: str) -> OutageRecord:
+def _from_first_failure(outage: OutageRecord, experiment: FlagExperiment, candidate: str) -> OutageRecord:
     """Return an outage from its first failed exposure, if there is one. A rule's window may begin much earlier."""
-    traffic = history.traffic
+    traffic = experiment.traffic
     since = to_microseconds(outage.since)
     failures = traffic.extent(traffic.is_incident & traffic.is_variation(candidate) & (traffic.last >= since))
     return OutageRecord(outage.incident_id, to_datetime(max(since, failures.since))) if failures else outage
@@ -125,10 +128,10 @@ def _from_first_failure(outage: OutageRecord, history: ExperimentHistory, candid
 
 def _count_replaced_units(reader: SnapshotReader, flag: PlannedFlag) -> int:
     """Count the units of the last compared stage of a replaced route. The readout no longer has them."""
-    history = flag.history
-    steps = [step for step in history.last_attempt if step.experiment_key == history.experiment_key]
+    experiment = flag.step_log
+    steps = [step for step in experiment.last_attempt if step.experiment_key == experiment.experiment_key]
     stage = next((step for kind in ("ab", "canary") for step in steps if step.kind == kind), None)
-    if history.attempt or stage is None:
+    if experiment.attempt or stage is None:
         return 0
 
     last = last_stage_step(steps) or stage
@@ -147,15 +150,15 @@ def _count_replaced_units(reader: SnapshotReader, flag: PlannedFlag) -> int:
         return sum(count for (count,) in days.query(query))
 
 
-def _candidate_seen_at(reader: SnapshotReader, history: ExperimentHistory, flag: PlannedFlag) -> datetime | None:
+def _candidate_seen_at(reader: SnapshotReader, experiment: FlagExperiment, flag: PlannedFlag) -> datetime | None:
     """Return the time of the candidate's last exposure. Testers do not count while its start is pending."""
-    traffic = history.traffic
+    traffic = experiment.traffic
     last_call = int(traffic.last[traffic.is_variation(flag.candidate)].max(initial=0))
 
-    start = flag.history.pending
-    if start and not flag.history.split.serves_candidate and last_call > start.approved_us:
+    start = flag.step_log.pending
+    if start and not flag.step_log.split.serves_candidate and last_call > start.approved_us:
         since_approval = TimeSpan(start.approved_us, last_call + 1)
-        if not has_eligible_users(reader, history, flag.candidate, since_approval):
+        if not has_eligible_users(reader, experiment, flag.candidate, since_approval):
             return None
     return to_datetime(last_call) if last_call else None
 
@@ -171,7 +174,7 @@ def _signalled_segments(flag: PlannedFlag, signals: Iterable[Signal]) -> Iterato
 
 
 def _read_traffic(
-    reader: SnapshotReader, history: ExperimentHistory, flag: PlannedFlag, step: Step | None
+    reader: SnapshotReader, experiment: FlagExperiment, flag: PlannedFlag, step: Step | None
 ) -> SplitTraffic | None:
     """Return whether the traffic shows a step's split; None without a step.
 
@@ -181,7 +184,7 @@ def _read_traffic(
     if step is None:
         return None
 
-    last_call = int(history.traffic.last.max(initial=0))
+    last_call = int(experiment.traffic.last.max(initial=0))
     traffic = _judge_units(reader, flag, step, last_call, only_new=False)
     if traffic.status != "differs":
         return traffic
@@ -190,7 +193,7 @@ def _read_traffic(
     is_settled = step.split.share in {0, 1} and (step.status == "verified" or step.kind == "finish")
     is_reduction = flag.candidate in flag.reduced_variations and all(group.is_above_plan for group in off_plan)
     if not (is_settled or is_reduction):
-        with covering(reader, history.covered) as days:
+        with covering(reader, experiment.covered) as days:
             of_new_units = _judge_units(days, flag, step, last_call, only_new=True)
         return of_new_units if of_new_units.status == "shown" else traffic
 
@@ -211,7 +214,7 @@ def _judge_units(
 
     Units are counted per span of time, and per segment that the step excludes or includes again.
     """
-    before = flag.history.split_before(step)
+    before = flag.step_log.split_before(step)
     segments = segments_to_count(before, step.split)
     # An excluded segment may stay away for a weekend.
     look_back = _LOOK_BACK_IF_VERIFIED if step.status == "verified" and not step.split.excluded else _LOOK_BACK

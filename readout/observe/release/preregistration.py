@@ -7,20 +7,20 @@ from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract, Metric, RatioMetric
 from readout.observed import metrics_by_role
 from sinks.committing.contract_store import ContractRelease
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.lake.metrics import has_same_definition
 
 
 def find_planned_end(
-    history: ExperimentHistory, releases: Sequence[ContractRelease], first_entry: Instant
+    experiment: FlagExperiment, releases: Sequence[ContractRelease], first_entry: Instant
 ) -> Instant | None:
     """Return the end of the test, if it was fixed before the first unit entered and has not been moved since.
 
     Anyone who moves the decision date or ends the test early may have seen the results, which would bias the analysis.
     A date that has moved by exactly the length of the pauses leaves the test its planned length.
     """
-    contracts = _contracts_since(history, releases, first_entry)
-    decision_time = history.contract.decision_time
+    contracts = _contracts_since(experiment, releases, first_entry)
+    decision_time = experiment.contract.decision_time
     experiments = [contract for contract in contracts if contract.experiment]
     decision_times = {contract.decision_time for contract in experiments}
     lengths = {_length_of_test(contract, first_entry) for contract in experiments}
@@ -28,18 +28,20 @@ def find_planned_end(
         return None
 
     planned_end = _end_of_test(contracts[0], decision_time, first_entry)
-    actual_end = _end_of_test(history.contract, decision_time, first_entry)
+    actual_end = _end_of_test(experiment.contract, decision_time, first_entry)
     if abs(actual_end - planned_end) >= DAY:  # less is tolerated, since a date begins at another time in each time zone
         return None
     return min(planned_end, actual_end) if planned_end > first_entry else None
 
 
-def find_chosen_later(history: ExperimentHistory, first_entry: Instant) -> list[str]:
+def find_chosen_later(experiment: FlagExperiment, first_entry: Instant) -> list[str]:
     """Return the metrics that were added or redefined after the first unit entered."""
     versions_in_test = (
-        version.contract for version in history.experiment_versions if version.used and version.used.until > first_entry
+        version.contract
+        for version in experiment.experiment_versions
+        if version.used and version.used.until > first_entry
     )
-    first_contract = next(versions_in_test, history.contract)
+    first_contract = next(versions_in_test, experiment.contract)
     original_metrics = {metric.name: metric for metric in first_contract.all_metrics}
 
     def is_changed(metric: Metric | RatioMetric) -> bool:
@@ -48,22 +50,22 @@ def find_chosen_later(history: ExperimentHistory, first_entry: Instant) -> list[
             return not isinstance(original, RatioMetric) or any(map(is_changed, metric.parts))
         return not isinstance(original, Metric) or not _is_same_metric(metric, original)
 
-    return [metric.name for metric in metrics_by_role(history.contract) if is_changed(metric)]
+    return [metric.name for metric in metrics_by_role(experiment.contract) if is_changed(metric)]
 
 
-def _contracts_since(history: ExperimentHistory, releases: Sequence[ContractRelease], time: Instant) -> list[Contract]:
+def _contracts_since(experiment: FlagExperiment, releases: Sequence[ContractRelease], time: Instant) -> list[Contract]:
     """Return the version of the experiment that was in force at a time, and all later versions.
 
     The list is empty if the experiment's first version was stored after that time.
     """
-    by_version = {version.contract.version: version.contract for version in history.experiment_versions}
+    by_version = {version.contract.version: version.contract for version in experiment.experiment_versions}
     own_releases = [release for release in releases if release.version in by_version]
     earlier_positions = [position for position, release in enumerate(own_releases) if release.changed_at <= time]
     if not earlier_positions:
         return []
     in_force = earlier_positions[-1]
     contracts = [by_version[release.version] for release in own_releases[in_force:]]
-    return [*contracts, history.contract]
+    return [*contracts, experiment.contract]
 
 
 def _is_same_metric(metric: Metric, other: Metric) -> bool:

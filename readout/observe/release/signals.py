@@ -25,29 +25,29 @@ from readout.observed import (
 )
 from signals.signal import Signal
 from signals.store import IssueReview
-from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.selection import had_current_route
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.experiments.selection import had_current_route
 from unit_metrics.tasks.reader import SnapshotReader
 
 
 def observe_signals(
-    reader: SnapshotReader, history: ExperimentHistory, metadata: FlagMetadata, now: Instant
+    reader: SnapshotReader, experiment: FlagExperiment, metadata: FlagMetadata, now: Instant
 ) -> Iterator[ObservedSignal]:
     """Yield the flag's signals as they were at a time, the newest first.
 
     A signal from before the experiment is left out, unless it still holds the release, that is, blocks its next step.
     The loser of an earlier release holds nothing, also after it has left the flag file.
     """
-    ever_retired = {name for version in history.contracts for name in version.flag.retired}
-    removed = ever_retired - {*history.contract.variations}
-    earlier_losers = {*history.contract.flag.retired, *removed} - {*history.contract.allocation}
+    ever_retired = {name for version in experiment.contracts for name in version.flag.retired}
+    removed = ever_retired - {*experiment.contract.variations}
+    earlier_losers = {*experiment.contract.flag.retired, *removed} - {*experiment.contract.allocation}
     for signal in reversed(metadata.signals):
-        if signal.time > min(now, history.span.until) or signal.variation in earlier_losers:
+        if signal.time > min(now, experiment.span.until) or signal.variation in earlier_losers:
             continue
 
         review = metadata.reviews.get(signal.id)
-        holds = _holds_release(signal, review, reader, history, now)
-        if holds or signal.time >= history.span.since:
+        holds = _holds_release(signal, review, reader, experiment, now)
+        if holds or signal.time >= experiment.span.since:
             yield ObservedSignal(
                 id=signal.id,
                 incident_id=signal.incident_id,
@@ -61,21 +61,21 @@ def observe_signals(
                 holds=holds,
                 rule=signal.rule,
                 unusual=signal.unusual,
-                subject=_subject(history.contract.rollback_rules.get(signal.rule)),
+                subject=_subject(experiment.contract.rollback_rules.get(signal.rule)),
             )
 
 
-def observe_answers(history: ExperimentHistory, metadata: FlagMetadata) -> list[AcknowledgedQuestion]:
+def observe_answers(experiment: FlagExperiment, metadata: FlagMetadata) -> list[AcknowledgedQuestion]:
     """Return the questions of this experiment that a person has answered with `evidence signals ack`."""
     return [
         AcknowledgedQuestion(answer.subjects, answer.detail, answer.why, answer.by, to_second(to_datetime(answer.time)))
         for answer in metadata.answers
-        if answer.experiment_key == history.contract.experiment_key
+        if answer.experiment_key == experiment.contract.experiment_key
     ]
 
 
 def _holds_release(
-    signal: Signal, review: IssueReview | None, reader: SnapshotReader, history: ExperimentHistory, now: Instant
+    signal: Signal, review: IssueReview | None, reader: SnapshotReader, experiment: FlagExperiment, now: Instant
 ) -> bool:
     """Return whether a signal blocks the next step of its release.
 
@@ -89,7 +89,7 @@ def _holds_release(
     is_open_issue = signal.is_severe_issue and signal.is_open(now)
     if review.acknowledgement is not None and not is_open_issue:
         return False
-    return signal.variation is None or had_current_route(reader, history, signal.variation, signal.time)
+    return signal.variation is None or had_current_route(reader, experiment, signal.variation, signal.time)
 
 
 def _subject(rule: RollbackRule | None) -> str | None:

@@ -20,8 +20,8 @@ from readout.observe.metadata import FlagMetadata
 from readout.observe.release.timeline_steps import read_steps
 from readout.result import ExperimentRow, ReleaseTimeline, TimelineMilestone
 from unit_metrics.cohorts.population import ExperimentPopulation
-from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.selection import FIRST_MARGIN
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.experiments.selection import FIRST_MARGIN
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, enclosing_span
 
 _STEPS: Final = {
@@ -50,15 +50,19 @@ class _FirstUse(NamedTuple):
 
 def read_timeline(population: ExperimentPopulation, metadata: FlagMetadata, now: Instant) -> ReleaseTimeline:
     """Return the timeline from the experiment's first call to its last, or to its finish if that was long ago."""
-    history = population.history
-    used = _span_of_calls(history)
+    experiment = population.experiment
+    used = _span_of_calls(experiment)
     if used is None:
         return ReleaseTimeline()
 
     step = next(step for step, longest in _STEPS.items() if used.length <= longest)
     spans = [TimeSpan(start, start + step) for start in range(used.since // step * step, used.until, step)]
     plans = {release.version: release.plan for release in metadata.releases if release.plan}
-    milestones = [*_steps(history, metadata.steps, used), *_edits(history, plans, now), *_model_changes(history)]
+    milestones = [
+        *_steps(experiment, metadata.steps, used),
+        *_edits(experiment, plans, now),
+        *_model_changes(experiment),
+    ]
     return ReleaseTimeline(
         step=step / 1_000_000,
         days=read_steps(population, spans),
@@ -66,19 +70,19 @@ def read_timeline(population: ExperimentPopulation, metadata: FlagMetadata, now:
     )
 
 
-def with_present_steps(timeline: ReleaseTimeline, history: ExperimentHistory, steps: Sequence[Step]) -> ReleaseTimeline:
+def with_present_steps(timeline: ReleaseTimeline, experiment: FlagExperiment, steps: Sequence[Step]) -> ReleaseTimeline:
     """Return the timeline of an earlier comparison, with the steps that were taken since."""
-    used = _span_of_calls(history)
+    used = _span_of_calls(experiment)
     if used is None or not timeline.days:
         return timeline
     others = [milestone for milestone in timeline.milestones if milestone.kind != "step"]
-    milestones = [*_steps(history, steps, used), *others]
+    milestones = [*_steps(experiment, steps, used), *others]
     return replace(timeline, milestones=sorted(milestones, key=lambda milestone: milestone.at))
 
 
-def describe_outages(history: ExperimentHistory, entered: TimeSpan, steps: Sequence[Step]) -> Iterator[str]:
+def describe_outages(experiment: FlagExperiment, entered: TimeSpan, steps: Sequence[Step]) -> Iterator[str]:
     """Say which time is left out because it is offline. A release plan's steps name the incident of each pause."""
-    for outage in history.spans_of_states(["offline"], entered.since):
+    for outage in experiment.spans_of_states(["offline"], entered.since):
         until = "on" if outage.until == ALL_TIME.until else f"to {moment(to_datetime(outage.until))} UTC"
         span = f"from {moment(to_datetime(outage.since))} {until}"
         causes = [step.resumes for step in steps if step.resumes and outage.since < step.since_us <= outage.until]
@@ -91,14 +95,16 @@ def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
     """Say which comparisons restarted after a route changed, and which continued since both routes changed alike."""
     for candidate, since in population.candidates.items():
         restart = f"The comparison of {candidate} restarted on {moment(to_datetime(since))} UTC"
-        if since and since == population.history.reassigned_at:
+        if since and since == population.experiment.reassigned_at:
             yield (
                 f"{restart}, because the flag service assigned units anew after the pause. Earlier units no longer "
                 "count. If too little time is left, start a new test."
             )
-        elif since > max(population.history.span.since, population.history.returned_at):
+        elif since > max(population.experiment.span.since, population.experiment.returned_at):
             yield f"{restart}, when a route or the assignment unit changed."
-        changes = [moment(to_datetime(time)) for time in population.history.shared_changes(candidate) if time > since]
+        changes = [
+            moment(to_datetime(time)) for time in population.experiment.shared_changes(candidate) if time > since
+        ]
         if changes:
             yield (
                 f"The routes of {candidate} and {population.control} changed in the same way on "
@@ -106,29 +112,29 @@ def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
             )
 
 
-def list_experiments(history: ExperimentHistory, last_event: Instant) -> Iterator[ExperimentRow]:
+def list_experiments(experiment: FlagExperiment, last_event: Instant) -> Iterator[ExperimentRow]:
     """Yield the experiments of the flag, oldest first. Flag files give the times that lie outside of the survey.
 
     The survey of a past experiment lacks the flag's latest calls, so the newest experiment lasts until `last_event`.
     """
-    covered = history.covered
-    for key, start in history.calendar.starts.items():
-        used = enclosing_span(version.used for version in history.versions if version.contract.experiment_key == key)
+    covered = experiment.covered
+    for key, start in experiment.calendar.starts.items():
+        used = enclosing_span(version.used for version in experiment.versions if version.contract.experiment_key == key)
         if covered != ALL_TIME:
-            declared = TimeSpan(start, history.calendar.span_of(key).until)
-            if history.lacks_latest_calls and declared.until == ALL_TIME.until:
+            declared = TimeSpan(start, experiment.calendar.span_of(key).until)
+            if experiment.lacks_latest_calls and declared.until == ALL_TIME.until:
                 declared = TimeSpan(start, last_event + 1)
             used = _complete_span(used, declared, covered) if declared.length else used
         since, until = (to_second(to_datetime(time)) for time in used) if used else (None, None)
         yield ExperimentRow(key=key, from_=since, until=until)
 
 
-def _span_of_calls(history: ExperimentHistory) -> TimeSpan | None:
-    shown = history.span.intersection(history.covered)
-    finished_at = history.calendar.finished_at(history.contract)
-    if finished_at and history.covered.until != ALL_TIME.until:  # the later days are read only for corrections
+def _span_of_calls(experiment: FlagExperiment) -> TimeSpan | None:
+    shown = experiment.span.intersection(experiment.covered)
+    finished_at = experiment.calendar.finished_at(experiment.contract)
+    if finished_at and experiment.covered.until != ALL_TIME.until:  # the later days are read only for corrections
         shown = shown.intersection(TimeSpan(ALL_TIME.since, finished_at + FIRST_MARGIN))
-    return history.traffic.extent(shown.contains(history.traffic.first))
+    return experiment.traffic.extent(shown.contains(experiment.traffic.first))
 
 
 def _complete_span(used: TimeSpan | None, declared: TimeSpan, covered: TimeSpan) -> TimeSpan | None:
@@ -146,20 +152,20 @@ def _complete_span(used: TimeSpan | None, declared: TimeSpan, covered: TimeSpan)
     return TimeSpan(since, until)
 
 
-def _steps(history: ExperimentHistory, steps: Sequence[Step], used: TimeSpan) -> Iterator[TimelineMilestone]:
+def _steps(experiment: FlagExperiment, steps: Sequence[Step], used: TimeSpan) -> Iterator[TimelineMilestone]:
     """Yield the steps that the experiment's release plan has taken since the first call."""
     for step in steps:
-        if step.experiment_key == history.contract.experiment_key and step.since_us > used.since:
+        if step.experiment_key == experiment.contract.experiment_key and step.since_us > used.since:
             yield TimelineMilestone(to_second(to_datetime(step.since_us)), "step", describe_outcome(step))
 
 
-def _edits(history: ExperimentHistory, plans: Mapping[str, str], now: Instant) -> Iterator[TimelineMilestone]:
+def _edits(experiment: FlagExperiment, plans: Mapping[str, str], now: Instant) -> Iterator[TimelineMilestone]:
     """Yield the edits of the flag file, each at the time of the last call before it.
 
     An edit that no call has followed yet is shown at `now`. Edits before the first call are left out. `plans` has the
     version of the plan from which a version was made. What a step has changed is no edit, apart from exclusions.
     """
-    versions = history.experiment_versions
+    versions = experiment.experiment_versions
     last_call = 0
     for position, (before, after) in enumerate(pairwise(versions), 1):
         last_call = max(last_call, before.used.until if before.used else 0)
@@ -207,20 +213,20 @@ def _changes_the_past(before: Contract, after: Contract, time: Instant) -> bool:
     return False
 
 
-def _model_changes(history: ExperimentHistory) -> Iterator[TimelineMilestone]:
+def _model_changes(experiment: FlagExperiment) -> Iterator[TimelineMilestone]:
     """Yield the times at which a provider began to answer with another dated version of the planned model."""
-    for variation in history.contract.variations:
-        for old, new in pairwise(_first_uses_of_versions(history, variation)):
+    for variation in experiment.contract.variations:
+        for old, new in pairwise(_first_uses_of_versions(experiment, variation)):
             if old.family == new.family:  # an agent may run several different models
                 text = f"New model version in {variation}: {new.model}, was {old.model}"
                 yield TimelineMilestone(to_second(to_datetime(new.time)), "model", text)
 
 
-def _first_uses_of_versions(history: ExperimentHistory, variation: str) -> list[_FirstUse]:
+def _first_uses_of_versions(experiment: FlagExperiment, variation: str) -> list[_FirstUse]:
     """Return when each dated version of a variation's planned models first answered, ordered by model and time."""
-    traffic = history.traffic
-    route = history.contract.variations[variation]
-    is_answer = traffic.is_variation(variation) & ~traffic.is_incident & history.span.contains(traffic.first)
+    traffic = experiment.traffic
+    route = experiment.contract.variations[variation]
+    is_answer = traffic.is_variation(variation) & ~traffic.is_incident & experiment.span.contains(traffic.first)
     planned_models = {model for model, *_ in traffic.route.values if model and route.accepts_model(model)}
 
     uses_by_version = defaultdict[tuple[str, str], list[_FirstUse]](list)  # a version may have several spellings

@@ -16,7 +16,7 @@ from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort
 from unit_metrics.cohorts.measurement import measure
 from unit_metrics.cohorts.population import RELEASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import ReadValues
-from unit_metrics.history.traffic import SLOT
+from unit_metrics.experiments.traffic import SLOT
 from unit_metrics.kernel.spans import TimeSpan
 
 _MIN_UNITS_PER_STEP: Final = 10
@@ -45,7 +45,7 @@ def read_steps(population: ExperimentPopulation, steps: Sequence[TimeSpan]) -> l
     incidents: _ValuesByStep = {step: {} for step in steps}
 
     for candidate in population.candidates:
-        for metric in metrics_by_role(population.history.contract):
+        for metric in metrics_by_role(population.experiment.contract):
             cohort = population.cohort(candidate, RELEASE_SCOPE, metric.unit)
             measured = measure(cohort, metric, so_far=population.is_provisional)
             _add_values(due, metric.name, _unweighted(cohort, measured.values, metric.quantile))
@@ -87,10 +87,10 @@ def _steps_after_last_value(values_by_step: _ValuesByStep, metric: Metric | Rati
 
 def _count_calls(population: ExperimentPopulation, steps: Sequence[TimeSpan]) -> dict[TimeSpan, dict[str, int]]:
     """Return the calls in each step, for each variation that has had any."""
-    history = population.history
-    traffic = history.traffic
-    is_in_experiment = history.span.contains(traffic.first)
-    rows_by_variation = {name: traffic.is_variation(name) & is_in_experiment for name in history.contract.variations}
+    experiment = population.experiment
+    traffic = experiment.traffic
+    is_in_experiment = experiment.span.contains(traffic.first)
+    rows_by_variation = {name: traffic.is_variation(name) & is_in_experiment for name in experiment.contract.variations}
     variations = [name for name, rows in rows_by_variation.items() if rows.any()]
 
     length = steps[0].length
@@ -101,7 +101,7 @@ def _count_calls(population: ExperimentPopulation, steps: Sequence[TimeSpan]) ->
         return calls
 
     # For a very short release, the time slots of `TrafficCounts` are too coarse, so count the calls again.
-    parameters = {"flag_key": history.contract.flag_key, "step": length, **history.span._asdict()}
+    parameters = {"flag_key": experiment.contract.flag_key, "step": length, **experiment.span._asdict()}
     for name, number, count in population.reader.query(_CALLS_BY_STEP, parameters):
         step = TimeSpan(number * length, (number + 1) * length)
         if name in calls.get(step, ()):

@@ -21,7 +21,7 @@ from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort, UnitWeights
 from unit_metrics.cohorts.population import LATEST_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.call_reports import RouteReport
+from unit_metrics.experiments.call_reports import RouteReport
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
 
@@ -95,7 +95,7 @@ def read_calls(
 
     latest_fallbacks = MetricSampler(latest, _reported_fallbacks, weights=EQUAL_WEIGHTS.of_units).pair()
     rate_samples["control_latest_fallback"] = latest_fallbacks.control
-    is_running = partial(population.history.is_running, phase=population.phase, burst=cohort.burst)
+    is_running = partial(population.experiment.is_running, phase=population.phase, burst=cohort.burst)
     return RequestStats(
         unanswered=MetricStats(
             unanswered.pair(), recent=recent_unanswered, dominant_units=influence.of_units(unanswered)
@@ -139,7 +139,7 @@ def with_recounted_rates(stats: RequestStats, recount: Cohort) -> RequestStats:
 def _read_route_shares(cohort: Cohort, weights: UnitWeights) -> _RouteShares:
     """Return which routes the candidate's calls ran."""
     return cohort.units.candidate.summarise(
-        _sum_route_shares, cohort.names.control, cohort.history.contract.window, weights
+        _sum_route_shares, cohort.names.control, cohort.experiment.contract.window, weights
     )
 
 
@@ -158,7 +158,7 @@ def _faults_by_frequency(counts: ControlAndCandidate[_CallCounts]) -> list[str]:
 
 def _share_without_route(population: ExperimentPopulation, variation: str) -> float:
     """Return the share of a variation's calls in the compared phase that report no route."""
-    traffic = population.history.traffic
+    traffic = population.experiment.traffic
     is_compared = population.traffic_of(variation)
     is_unreported = traffic.route.where(lambda *report: not any(report))
     return float(traffic.calls[is_compared & is_unreported].sum() / traffic.calls[is_compared].sum().clip(1))
@@ -166,8 +166,8 @@ def _share_without_route(population: ExperimentPopulation, variation: str) -> fl
 
 def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
     """Return the number of whole days since any call ran a variation's route, even as another variation's fallback."""
-    traffic = population.history.traffic
-    routes = population.history.contract.variations
+    traffic = population.experiment.traffic
+    routes = population.experiment.contract.variations
 
     def runs_route(assigned: str, report: RouteReport) -> bool:
         accepting = [name for name, route in routes.items() if not route.drift(*report)]
@@ -184,10 +184,10 @@ def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
 
 def _other_models(population: ExperimentPopulation, variation: str) -> list[str]:
     """Return the declared names of the models that a variation has run, but only other variations declare."""
-    routes = population.history.contract.variations
-    traffic = population.history.traffic
+    routes = population.experiment.contract.variations
+    traffic = population.experiment.traffic
     ran = traffic.route.codes[
-        traffic.is_variation(variation) & population.history.is_since_start & ~traffic.is_incident
+        traffic.is_variation(variation) & population.experiment.is_since_start & ~traffic.is_incident
     ]
     models = {traffic.route.values[code][0] for code in np.unique(ran).tolist()} - {None}
     foreign = [model for model in models if not routes[variation].accepts_model(model)]

@@ -7,8 +7,8 @@ import numpy as np
 from readout.statistics import SPLIT_LEVEL, proportions_differ
 from sinks.formats.arrays import Integers, is_in_sorted
 from unit_metrics.cohorts.cohort import Cohort
-from unit_metrics.cuped.assignments import Assignments
 from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.assignments import Assignments
 
 
 def find_dependent_flags(cohort: Cohort, assignments: Assignments, *, among_exposed: bool) -> list[str]:

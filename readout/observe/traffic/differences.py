@@ -8,12 +8,12 @@ from contracts.flags import ROUTE_DIMENSIONS, Route
 from contracts.wire.route_settings import helper_models, step_models
 from readout.observed import RouteDifference
 from unit_metrics.cohorts.population import ExperimentPopulation
-from unit_metrics.history.call_reports import RouteReport
+from unit_metrics.experiments.call_reports import RouteReport
 
 
 def read_difference(population: ExperimentPopulation, candidate: str) -> RouteDifference:
     """Return which planned differences between a candidate and control the candidate's exposures can confirm."""
-    routes = population.history.contract.variations
+    routes = population.experiment.contract.variations
     route = routes[candidate]
     control = routes[population.control]
     answers = _count_answers(population, candidate)
@@ -37,7 +37,7 @@ def read_difference(population: ExperimentPopulation, candidate: str) -> RouteDi
 
 def _count_answers(population: ExperimentPopulation, variation: str) -> Counter[RouteReport]:
     """Count a variation's exposures in the compared phase by their reported route, leaving out incidents."""
-    traffic = population.history.traffic
+    traffic = population.experiment.traffic
     rows = population.traffic_of(variation) & ~traffic.is_incident
     counts = np.bincount(traffic.route.codes[rows], traffic.calls[rows])
     return Counter({traffic.route.values[code]: int(counts[code]) for code in np.flatnonzero(counts).tolist()})

@@ -13,7 +13,7 @@ from readout.observe.metrics.samples import MetricSampler, all_units
 from unit_metrics.cohorts.cohort import UnitWeights
 from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.pauses import PausedWindows
+from unit_metrics.experiments.pauses import PausedWindows
 
 _QUANTILE_EPSILON: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
@@ -63,14 +63,14 @@ def measure_paused_share(sampler: MetricSampler, metric: Metric | RatioMetric) -
     For example, a pause of 3 days hides 3 of 7 days of complaints, or lets control repair a week's retention.
     The values of single calls and visits are not diluted, since those of the pause are left out.
     """
-    history = sampler.cohort.history
+    experiment = sampler.cohort.experiment
     is_mean_of_visits = metric.window.counts_later_visits and not metric.is_sum_so_far
     is_per_visit = metric.quantile or is_mean_of_visits or all(part.per_call for part in metric.parts)
-    if is_per_visit or not history.pauses:
+    if is_per_visit or not experiment.pauses:
         return 0.0
 
     grows = any(aggregate_traits(part.aggregate).grows for part in metric.parts)
-    windows = PausedWindows(history.pauses, history.traffic.running_total, grows)
+    windows = PausedWindows(experiment.pauses, experiment.traffic.running_total, grows)
     paused, weight = sampler.cohort.summarise_both(_sum_paused_shares, sampler.values, metric.window, windows)
     return round(paused / weight, 6) if weight else 0.0
 

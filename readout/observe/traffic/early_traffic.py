@@ -8,8 +8,8 @@ from contracts.releases.steps import Step
 from contracts.times import to_datetime, to_microseconds
 from readout.observed import EarlyTraffic
 from sinks.sql_text import literal
-from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.selection import covering
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.experiments.selection import covering
 from unit_metrics.kernel.eligibility import is_excluded_sql
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
@@ -27,7 +27,7 @@ _ELIGIBLE_EXPOSURE: Final = """
 
 
 def find_early_traffic(
-    reader: SnapshotReader, history: ExperimentHistory, last_step: Step | None = None
+    reader: SnapshotReader, experiment: FlagExperiment, last_step: Step | None = None
 ) -> Iterator[EarlyTraffic]:
     """Yield each candidate that had exposures before the first live state, as when a flag was switched on early.
 
@@ -37,31 +37,31 @@ def find_early_traffic(
     The calls of an earlier route belong to another candidate with the same name. Users whom the flag file excludes,
     such as testers, may try a candidate at any time.
     """
-    traffic = history.traffic
-    contract = history.contract
+    traffic = experiment.traffic
+    contract = experiment.contract
     if not contract.control:
         return
 
     explained_until = to_microseconds(last_step.since) + PROPAGATION if last_step and last_step.since else 0
-    before_live = TimeSpan(explained_until, contract.live_since).intersection(history.span)
+    before_live = TimeSpan(explained_until, contract.live_since).intersection(experiment.span)
     is_early = before_live.contains(traffic.last)
     # A flag that is used again may have had no calls for a month. Then its new flag file is the last sign of life.
-    last_activity = max(int(traffic.last.max(initial=0)), history.calendar.changed_at.get(contract.version, 0))
+    last_activity = max(int(traffic.last.max(initial=0)), experiment.calendar.changed_at.get(contract.version, 0))
 
     for name in contract.candidates:
-        rows = is_early & traffic.is_variation(name) & ~history.calls_of_earlier_routes(name)
+        rows = is_early & traffic.is_variation(name) & ~experiment.calls_of_earlier_routes(name)
         extent = traffic.extent(rows)
-        if extent and has_eligible_users(reader, history, name, extent):
+        if extent and has_eligible_users(reader, experiment, name, extent):
             is_recent = last_activity - extent.until < DAY
             last_call = to_datetime(extent.until - 1)  # `until` is exclusive
             yield EarlyTraffic(name, int(traffic.calls[rows].sum()), last_call, is_recent)
 
 
-def has_eligible_users(reader: SnapshotReader, history: ExperimentHistory, variation: str, span: TimeSpan) -> bool:
+def has_eligible_users(reader: SnapshotReader, experiment: FlagExperiment, variation: str, span: TimeSpan) -> bool:
     """Return whether a variation's calls in a span may include a user whom the flag file does not exclude."""
-    contract = history.contract
+    contract = experiment.contract
     excludes_users = contract.excludes_anyone
-    lacks_events = span.since < history.traffic.events_since
+    lacks_events = span.since < experiment.traffic.events_since
     if not excludes_users or lacks_events:
         return True
     query = _ELIGIBLE_EXPOSURE.format(

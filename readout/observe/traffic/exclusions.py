@@ -9,7 +9,7 @@ from contracts.flag_files.exclusions import AttributeValue
 from contracts.text.formatting import noun_for
 from readout.format import join_names, shortlist
 from readout.observe.metrics.segments import most_frequent
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.kernel.eligibility import matches_sql
 from unit_metrics.tasks.reader import SnapshotReader
 
@@ -29,15 +29,15 @@ _VALUES: Final = """
 """
 
 
-def describe_exclusions(reader: SnapshotReader, history: ExperimentHistory) -> Iterator[str]:
+def describe_exclusions(reader: SnapshotReader, experiment: FlagExperiment) -> Iterator[str]:
     """Say for which segments the result does not hold, and which exclusions leave nobody out."""
-    if units := history.contract.excluded_units:
+    if units := experiment.contract.excluded_units:
         yield f"Units excluded from the analysis: {shortlist([*map(repr, sorted(units))])}."
-    exclusions = history.contract.exclusions
+    exclusions = experiment.contract.exclusions
     if not exclusions:
         return
 
-    parameters = {"flag_key": history.contract.flag_key, "events_since": history.traffic.events_since}
+    parameters = {"flag_key": experiment.contract.flag_key, "events_since": experiment.traffic.events_since}
     columns = ", ".join(f"bool_or({matches_sql([exclusion])})" for exclusion in exclusions)
     matches_by_part = reader.query(f"{_EXPOSURES} SELECT {columns} FROM exposures", parameters)
     # Each part of the lake returns one row, which says for each exclusion whether an exposure matches it.

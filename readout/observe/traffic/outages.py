@@ -13,7 +13,7 @@ from sinks.committing.manifest import merge_ranges
 from sinks.formats.arrays import Integers
 from unit_metrics.cohorts.periods import find_changes
 from unit_metrics.cohorts.population import ExperimentPopulation
-from unit_metrics.history.traffic import SLOT
+from unit_metrics.experiments.traffic import SLOT
 from unit_metrics.kernel.spans import TimeSpan, is_during
 
 _MIN_RECURRING_DAYS: Final = 3
@@ -42,8 +42,8 @@ def find_outages(population: ExperimentPopulation, candidate: str) -> list[TimeS
     Each variation's traffic is divided into times with a constant failure rate. The rate of its median call is usual,
     so a variation that always fails a fifth of its calls has no outage.
     """
-    traffic = population.history.traffic
-    spans = population.history.spans_of_states([population.phase], population.candidates[candidate])
+    traffic = population.experiment.traffic
+    spans = population.experiment.spans_of_states([population.phase], population.candidates[candidate])
     is_compared = is_during(spans, traffic.last) & ~traffic.is_evaluation
     rows = [is_compared & traffic.is_variation(name) for name in (population.control, candidate)]
     calls = np.array([traffic.by_slot(of_variation) for of_variation in rows])

@@ -12,9 +12,9 @@ from readout.decide.release.excess import MAX_UNITS, UnitExposure, find_excess, 
 from readout.decide.release.traffic import is_off_plan
 from readout.observe.traffic.early_traffic import PROPAGATION
 from sinks.sql_text import literal
-from unit_metrics.history.calendar import look_back
-from unit_metrics.history.selection import covering
-from unit_metrics.history.traffic import TrafficCounts
+from unit_metrics.experiments.calendar import look_back
+from unit_metrics.experiments.selection import covering
+from unit_metrics.experiments.traffic import TrafficCounts
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.eligibility import is_excluded_sql, matches_sql
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -59,7 +59,7 @@ def find_resumed(
 
     `served` are the variations that the flag service still assigns.
     """
-    step = flag.history.last_taken
+    step = flag.step_log.last_taken
     if step is None:
         return []
 

@@ -25,8 +25,8 @@ from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.periods import Period, find_periods
 from unit_metrics.cohorts.values import GroupValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.history import DeclaredSplit
-from unit_metrics.history.silences import find_silences
+from unit_metrics.experiments.experiment import DeclaredSplit
+from unit_metrics.experiments.silences import find_silences
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.summaries import TimeCounts, align_counts, merge
 
@@ -172,7 +172,7 @@ def _test_ids(cohort: Cohort, columns: Sequence[IdColumn]) -> Iterator[tuple[IdC
 
     A few IDs may name the variations' prompts or deployments. If they are accounts, each is a dominant customer.
     """
-    metric_units = {metric.unit for metric in cohort.history.contract.all_metrics}
+    metric_units = {metric.unit for metric in cohort.experiment.contract.all_metrics}
     for column in columns:
         if column.attribute not in metric_units and not _MACHINE.search(column.attribute):
             factors = _log_bayes_factors(cohort, column)

@@ -20,7 +20,7 @@ from unit_metrics.cohorts.population import PHASE_SCOPE, RELEASE_SCOPE, Experime
 from unit_metrics.cohorts.unit_sets import EntrySet, entry_span
 from unit_metrics.cohorts.values import values_of
 from unit_metrics.entries.entries import EntryTable, UnitGroup
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 
@@ -46,12 +46,12 @@ class UnitEntry:
     """None if the unit has no entry."""
 
     @classmethod
-    def read(cls, reader: SnapshotReader, history: ExperimentHistory, unit_id: str, attribute: str | None) -> Self:
+    def read(cls, reader: SnapshotReader, experiment: FlagExperiment, unit_id: str, attribute: str | None) -> Self:
         """Find the variation with which a unit entered the current phase. `attribute` is None for an assigned unit."""
-        contract = history.contract
+        contract = experiment.contract
         control = contract.control or next(iter(contract.variations))
-        phase = history.phase_at(time.time_ns() // 1_000)
-        population = ExperimentPopulation(reader, history, phase, control, is_phase_only=attribute is None)
+        phase = experiment.phase_at(time.time_ns() // 1_000)
+        population = ExperimentPopulation(reader, experiment, phase, control, is_phase_only=attribute is None)
         units_by_variation = population.units_by_variation(attribute, (unit_id,))
         variation = next((name for name, units in units_by_variation.items() if len(units)), None)
         return cls(population, unit_id, attribute, variation)
@@ -93,7 +93,7 @@ class UnitEntry:
         entered_at = min(values_by_entry, default=None)
         if entered_at is None or not has_ended:
             return UnitValue(None, has_ended)
-        if entered_at < population.horizon.known_since(metric, population.history):
+        if entered_at < population.horizon.known_since(metric, population.experiment):
             return UnitValue(None, has_ended)
 
         reasons = [self._why_left_out(cohort, metric, entered_at) for cohort in self._cohorts(metric.unit)]
@@ -114,7 +114,7 @@ class UnitEntry:
 
     def is_in_phase(self, time: datetime) -> bool:
         """Return whether a time is in the phase that the readout compares."""
-        return _is_during(to_microseconds(time), self.population.history.spans_of_states([self.population.phase]))
+        return _is_during(to_microseconds(time), self.population.experiment.spans_of_states([self.population.phase]))
 
     def explain_no_entry(self, exposed_at: datetime) -> str:
         """Say why an exposure of the unit does not count."""
@@ -154,7 +154,7 @@ class UnitEntry:
     @cached_property
     def _outages(self) -> list[TimeSpan]:
         """The offline spans, and the `aftermaths`: spans in which the unit's outcomes follow a call in an outage."""
-        outages = self.population.history.spans_of_states(["offline"])
+        outages = self.population.experiment.spans_of_states(["offline"])
         if "aftermaths" not in self._group.entries.columns:
             return outages
         aftermaths = [TimeSpan(since, until) for since, until in self._group["aftermaths"][0].as_py()]

@@ -21,7 +21,7 @@ from readout.unit_result import PathOfUnit, RecordOfUnit, UnitUnderFlag, UnitWin
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
-from unit_metrics.history.history import flag_keys
+from unit_metrics.experiments.experiment import flag_keys
 from unit_metrics.kernel.duplicates import COPY_ORDER_SQL, UNIT_EVENT_ORDER_SQL
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress

@@ -24,7 +24,7 @@ from readout.observe.unit.explanations import (
 )
 from readout.observed import metrics_by_role
 from readout.unit_result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.kernel.duplicates import position_of
 from unit_metrics.kernel.eligibility import lacks_eligible_segment, matching_exclusions
 from unit_metrics.tasks.reader import SnapshotReader
@@ -44,13 +44,13 @@ class UnitRows(NamedTuple):
     windows: Sequence[Row] = ()
 
 
-def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: ExperimentHistory) -> UnitUnderFlag:
+def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, experiment: FlagExperiment) -> UnitUnderFlag:
     """Return how an ID counts as the unit that the flag assigns: for which variation, with which values, or why not."""
     unit, flag_key, rows, _ = unit_rows
     records = msgspec.convert(rows, list[RecordOfUnit])
     windows = msgspec.convert(unit_rows.windows, list[UnitWindow])
 
-    entry = UnitEntry.read(reader, history, unit, None)
+    entry = UnitEntry.read(reader, experiment, unit, None)
     not_counted = UnitUnderFlag(flag_key=flag_key, counts_as=None, why=NOT_COMPARED, windows=windows, records=records)
     if entry.variation is None:
         return _with_cause(not_counted, unit_rows, entry)
@@ -61,11 +61,11 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: Exper
     without_flag = [row for row in rows if row["fate"] == "by_unit" and row["request_code"] != _UNASSIGNED]
     has_outcome_without_flag = any(row["kind"] == "outcome" for row in without_flag)
     has_outcome = entry.has("answered") or has_outcome_without_flag
-    is_open = entry.entered_at + _duration(history.contract.window.minimum) > entry.known_until
+    is_open = entry.entered_at + _duration(experiment.contract.window.minimum) > entry.known_until
     incidents = [text for mark, text in CAVEATS.items() if entry.has(mark)]
     if any(entry.is_from_outage(row["time"]) for row in rows):
         incidents.append(OUTAGE)
-    metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric)]
+    metrics = [metric for metric in metrics_by_role(experiment.contract) if isinstance(metric, Metric)]
     if entry.has("has_outside_events"):
         incidents.append(OUTSIDE)
     return UnitUnderFlag(
@@ -84,15 +84,15 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: Exper
     )
 
 
-def as_other_units(unit_rows: UnitRows, reader: SnapshotReader, history: ExperimentHistory) -> list[UnitUnderFlag]:
+def as_other_units(unit_rows: UnitRows, reader: SnapshotReader, experiment: FlagExperiment) -> list[UnitUnderFlag]:
     """Return how an ID counts as a metric's own unit, such as a customer; nothing if no exposure has that ID."""
     unit, flag_key, rows, _ = unit_rows
-    metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric) and metric.unit]
+    metrics = [metric for metric in metrics_by_role(experiment.contract) if isinstance(metric, Metric) and metric.unit]
     records = msgspec.convert(rows, list[RecordOfUnit])
 
     results = []
     for attribute in dict.fromkeys(metric.unit for metric in metrics):
-        entry = UnitEntry.read(reader, history, unit, attribute)
+        entry = UnitEntry.read(reader, experiment, unit, attribute)
         if entry.variation is not None and entry.is_compared:
             result = UnitUnderFlag(
                 flag_key=flag_key,
@@ -113,7 +113,7 @@ def _with_cause(result: UnitUnderFlag, unit_rows: UnitRows, entry: UnitEntry) ->
 
     The unit's last exposure in the compared phase decides, or else its last exposure.
     """
-    if not entry.attribute and entry.unit_id in entry.population.history.contract.excluded_units:
+    if not entry.attribute and entry.unit_id in entry.population.experiment.contract.excluded_units:
         return msgspec.structs.replace(result, why="the flag file lists it in excludedUnits")
 
     counted = [row for row in unit_rows.records if row["kind"] == "exposure" and row["is_counted"]]
@@ -122,7 +122,7 @@ def _with_cause(result: UnitUnderFlag, unit_rows: UnitRows, entry: UnitEntry) ->
     from_facts = [{**window, "time": window["start"], "segments": None} for window in unit_rows.windows]
     exposures = [*stored, *from_facts]  # of equal times, `max` takes the first
     if last := max(exposures, key=lambda row: (entry.is_in_phase(row["time"]), row["time"]), default=None):
-        contract = entry.population.history.contract
+        contract = entry.population.experiment.contract
         segments = last["segments"] or ()
         exclusions = matching_exclusions(contract, segments, last["attributes"] or {})
         missing_segment = contract.eligible_segment if lacks_eligible_segment(contract, segments) else None

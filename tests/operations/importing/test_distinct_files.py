@@ -1,6 +1,6 @@
 """Which files an import reads."""
 
-from operations.importing.history import distinct_files, file_digests
+from operations.importing.earlier_imports import distinct_files, file_digests
 
 
 def test_a_file_that_is_named_in_two_ways_is_read_once(tmp_path, monkeypatch):

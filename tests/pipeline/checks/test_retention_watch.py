@@ -18,7 +18,7 @@ from sinks.retention_record import record_policy, recorded_policy
 from sinks.worker_reports import read_reports
 from tests.support.doctor_traffic import examined, healthy, topics_of
 from tests.support.readout.releases import COST, SOLVED, Play, at
-from unit_metrics.history.retention_needs import find_shortfalls
+from unit_metrics.experiments.retention_needs import find_shortfalls
 
 OUTLASTS_FACTS = {
     "metrics": {

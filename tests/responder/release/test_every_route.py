@@ -43,7 +43,7 @@ def finish(release):
         release.respond()
     release.now += 7 * DAY
     release.respond()
-    assert release.desk.read().history.state == "finished"
+    assert release.desk.read().step_log.state == "finished"
 
 
 def deploy_next(release):
@@ -127,7 +127,7 @@ def test_messages_of_a_second_release_name_the_model_and_the_role(release):
     release.respond()
     release.stop()
     release.respond(1)
-    assert release.desk.read().history.stop.detail.startswith(
+    assert release.desk.read().step_log.stop.detail.startswith(
         "Switched the flag to the control new (variation candidate)"
     )
 
@@ -303,7 +303,7 @@ def test_conversations_of_any_age_may_resume(real):
         real.work()
         real.respond(2)
         assert real.inbox.alarms == []
-        if not real.desk.read().history.finish:
+        if not real.desk.read().step_log.finish:
             real.advance(to="finish", why="a test")
             real.respond()
 

@@ -83,7 +83,7 @@ def test_a_short_test_ends_on_time_and_may_pass_unproven(begin, at_deadline, rat
     release = begin_test(begin, f"test: 6h, goal: as_good, atDeadline: {at_deadline}", ("margin: 0.1", "margin: 0.06"))
     release.serve(5, 250, solves(rate))
     progress = release.readout().release
-    assert progress.deadline == release.desk.read().history.steps[-1].since + timedelta(hours=6)
+    assert progress.deadline == release.desk.read().step_log.steps[-1].since + timedelta(hours=6)
     assert "Ends" in dict(summary("flag", progress))
     assert release.readout().next_step == "continue"
 

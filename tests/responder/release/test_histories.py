@@ -2,7 +2,7 @@
 
 import pytest
 
-from contracts.releases.history import ReleaseHistory
+from contracts.releases.step_log import StepLog
 from contracts.releases.steps import Step
 from readout.decide.release import resumption
 from responder.release import decision, problems, traffic, witnesses
@@ -21,7 +21,7 @@ RARE_SEEDS = [116, 161, 549, 1827, 1966, 2117, 2242, 2388, 2518, 2733, 4011, 456
 
 
 def stop_each_test(situation):
-    is_test = (situation.history.state, situation.history.stage) == ("running", "ab")
+    is_test = (situation.step_log.state, situation.step_log.stage) == ("running", "ab")
     return new_stop(situation.flag, situation.timestamp, by="the plan", why=None) if is_test else None
 
 
@@ -29,7 +29,7 @@ FAULTS = {
     "a stopped flag is not read": (
         "1",
         (witnesses, "ask_service"),
-        lambda service, flag: ServiceReport() if flag.history.is_stopped else ASK_SERVICE(service, flag),
+        lambda service, flag: ServiceReport() if flag.step_log.is_stopped else ASK_SERVICE(service, flag),
     ),
     "a refused stop is not retried": (
         "2",
@@ -78,6 +78,6 @@ def test_the_histories_find_a_fault(fault, monkeypatch):
 def test_histories_of_stops_and_edits_find_that_a_new_key_forgets_a_stop(monkeypatch):
     actions = [History.stop, History.edit_file, History.wait]
     with monkeypatch.context() as patch:
-        patch.setattr(ReleaseHistory, "is_first_attempt", property(lambda self: not self.attempt))
+        patch.setattr(StepLog, "is_first_attempt", property(lambda self: not self.attempt))
         seed = next(seed for seed in range(100) if (violations_of(seed, actions) or "").startswith("5"))
     assert violations_of(seed, actions) is None

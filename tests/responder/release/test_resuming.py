@@ -63,7 +63,7 @@ def test_each_outage_moves_the_deadline_and_the_same_users_return(testing):
         assert testing.steps[-1] == ("stop", "verified")  # a resumption is not automatic
         testing.advance()
         testing.respond()
-        deadline += testing.desk.read().history.current.since - since
+        deadline += testing.desk.read().step_log.current.since - since
         assert (testing.flag.served(), testing.desk.read().test_end) == (users, deadline)
     assert states(testing) == ["canary", "ab", "offline", "ab", "offline", "ab"]
     assert sum("Resume the A/B test" in " ".join(notification.lines) for notification in testing.inbox) == 2

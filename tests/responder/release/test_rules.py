@@ -201,7 +201,7 @@ def test_a_reason_overrules_the_readout_but_not_new_harm(release, then, status):
     release.advance(why="the launch is today")
     release.says(then)
     release.respond()
-    assert (release.steps[-1], release.desk.read().history.last.why) == (("ab", status), "the launch is today")
+    assert (release.steps[-1], release.desk.read().step_log.last.why) == (("ab", status), "the launch is today")
 
 
 def test_an_old_command_approves_no_later_stage(release):

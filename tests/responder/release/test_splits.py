@@ -112,7 +112,7 @@ def test_a_flag_that_already_serves_the_candidate_is_refused_with_the_reason(fla
     release.advance()
     release.respond()
     assert (release.steps, flag.served()) == ([("canary", "refused")], before)
-    assert reason in release.desk.read().history.last.detail
+    assert reason in release.desk.read().step_log.last.detail
 
 
 def test_a_rule_that_a_person_adds_for_control_blocks_no_step(flag, tmp_path):
@@ -143,7 +143,7 @@ def test_flagd_keeps_an_edit_between_reading_and_writing(tmp_path):
         current = service.read_split(planned)
         flag.set_by_hand(1)
         with pytest.raises(FlagServiceUnavailable, match="has just been changed"):
-            service.set_split(planned, planned.history.pending, current)
+            service.set_split(planned, planned.step_log.pending, current)
         assert len(flag.served()) == 400
 
 

@@ -222,7 +222,7 @@ def test_four_releases_follow_each_other(release):
             release.edit(release.file.read_text(), file.text)
         release.respond(2)
         for hours, users in ((25, 300), (50, 600), (2, 60)):
-            if release.desk.read().history.state != "stopped":
+            if release.desk.read().step_log.state != "stopped":
                 release.serve(hours, users, lambda variation, _: quality[variation])
                 release.respond(1)
                 release.serve(0.02, 30)  # users also come between two passes

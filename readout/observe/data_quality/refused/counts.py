@@ -87,23 +87,23 @@ class MissingLetters:
 
     def count(self, reader: SnapshotReader, spans: Sequence[TimeSpan]) -> list[LetterCount]:
         """Count the dead letters that are not replayed, by their standing in a test of these spans."""
-        history = self.population.history
-        contract = history.contract
+        experiment = self.population.experiment
+        contract = experiment.contract
         other_flags = sorted(known_flag_keys(reader.flag.snapshot.manifests) - {contract.flag_key})
         if not spans or not any(reader.map(partial(_has_dead_letters, contract.flag_key, other_flags))):
             return []
 
-        declared = history.calendar.span_of(contract.experiment_key)  # `history.span` ends with the last call
-        traffic = history.traffic
+        declared = experiment.calendar.span_of(contract.experiment_key)  # its `span` ends with the last call
+        traffic = experiment.traffic
         last_call = int(traffic.last[is_during(spans, traffic.last)].max(initial=spans[0].since))
         last_window_end = last_call + longest_window_of(contract)
         is_of_candidate = traffic.variation.where(lambda name: name != contract.control)
-        candidate_calls = traffic.first[is_of_candidate & history.span.contains(traffic.first)]
+        candidate_calls = traffic.first[is_of_candidate & experiment.span.contains(traffic.first)]
         parameters = {
             "flag_key": contract.flag_key,
             "control": contract.control,
-            "variations": sorted({name for version in history.calendar.versions for name in version.variations}),
-            "spellings": _spellings(history.calendar.versions),
+            "variations": sorted({name for version in experiment.calendar.versions for name in version.variations}),
+            "spellings": _spellings(experiment.calendar.versions),
             "shares": self._shares_of_units(),
             "metrics": self._describe_metrics(),
             "has_chosen_metrics": not is_unedited(contract),  # an import chooses them from the valid rows alone
@@ -111,7 +111,7 @@ class MissingLetters:
             "call_outcomes": _call_outcomes(contract),
             "outcome_fields": sorted(standard_only_fields("outcome")),
             "spans": [span._asdict() for span in spans],
-            "next_experiment": max(history.span.until, declared.until),
+            "next_experiment": max(experiment.span.until, declared.until),
             "longest_window": longest_window_of(contract),
             "first_candidate_call": int(candidate_calls.min(initial=last_call)),
             "last_window_end": last_window_end,
@@ -158,7 +158,7 @@ class MissingLetters:
                 "min_age": metric.min_event_age,
                 "max_age": metric.window_us,
             }
-            for metric in self.population.history.contract.plain_metrics
+            for metric in self.population.experiment.contract.plain_metrics
             if not metric.table
         ]
 

@@ -15,10 +15,10 @@ from contracts.flags import Contract
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.cache.store import key_of
-from unit_metrics.history.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
-from unit_metrics.history.checks import CHECK_COLUMNS, CheckCounts, count_checks, count_flagless_checks
-from unit_metrics.history.time_steps import StepCounts
-from unit_metrics.history.traffic import TrafficCounts, TrafficQuery
+from unit_metrics.experiments.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
+from unit_metrics.experiments.checks import CHECK_COLUMNS, CheckCounts, count_checks, count_flagless_checks
+from unit_metrics.experiments.time_steps import StepCounts
+from unit_metrics.experiments.traffic import TrafficCounts, TrafficQuery
 from unit_metrics.kernel.event_readings import NAME_COLUMNS
 from unit_metrics.lake.metrics import EventName
 from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection

@@ -26,7 +26,7 @@ from contracts.metrics.added_fields import AddedField, find_added_fields
 from contracts.metrics.conditions import Condition
 from contracts.metrics.traits import custom_conditions
 from sinks.formats.arrays import Integers
-from unit_metrics.history.silences import MIN_EXPECTED_HITS, is_negligible
+from unit_metrics.experiments.silences import MIN_EXPECTED_HITS, is_negligible
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.conditions import conditions_sql, in_entries, number_sql
@@ -112,7 +112,7 @@ def _check_field(
     next_exposure = min((span.since for span in used.values() if span.until > until), default=ALL_TIME.until)
     keeping = [version for version in field.unaware if version.attributes is None or name in version.attributes]
     events = render(
-        "history/stored_fields.sql",
+        "experiments/stored_fields.sql",
         metric=metric,
         field=field,
         number=number_sql(name, in_entries),
@@ -140,7 +140,7 @@ def _find_first_sent(
     now get `false`. So is a field that has stopped again, such as the error code of an outage.
     """
     query = render(
-        "history/field_minutes.sql",
+        "experiments/field_minutes.sql",
         flag_key=reader.flag.snapshot.flag,
         metric=metric,
         field=condition.field,

@@ -1,4 +1,4 @@
-"""The history of one experiment, from its current flag file, the file's earlier versions, and the traffic.
+"""One experiment, from its current flag file, the file's earlier versions, and the traffic.
 
 The worker records what happened, and the current flag file interprets it. Earlier versions only show when a different
 route ran, and which split was declared at the time.
@@ -20,11 +20,11 @@ from contracts.flag_files.fields import State
 from contracts.flags import Contract, Route, unit_kind
 from sinks.formats.arrays import Booleans, DictionaryColumn
 from sinks.snapshot import LakeSnapshot
-from unit_metrics.history.calendar import ExperimentCalendar
-from unit_metrics.history.pauses import find_reassignment
-from unit_metrics.history.silences import find_stops
-from unit_metrics.history.survey import FlagSurvey
-from unit_metrics.history.traffic import TrafficCounts
+from unit_metrics.experiments.calendar import ExperimentCalendar
+from unit_metrics.experiments.pauses import find_reassignment
+from unit_metrics.experiments.silences import find_stops
+from unit_metrics.experiments.survey import FlagSurvey
+from unit_metrics.experiments.traffic import TrafficCounts
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, enclosing_span
 from unit_metrics.tasks.reader import SnapshotReader
 
@@ -52,7 +52,7 @@ class DeclaredSplit(NamedTuple):
 
 
 @dataclass(frozen=True)
-class ExperimentHistory:
+class FlagExperiment:
     """One experiment of a flag."""
 
     versions: Sequence[FlagVersion]
@@ -70,9 +70,9 @@ class ExperimentHistory:
     def read(cls, reader: SnapshotReader, calendar: ExperimentCalendar, current: Contract, covered: TimeSpan) -> Self:
         """Survey the experiment whose newest version is `current`."""
         survey = FlagSurvey.read(reader, current, calendar.route_settings)
-        history = cls.of(survey, reader.whole.snapshot, calendar, current, covered)
-        compared = history.spans_of_states([history.phase_at(ALL_TIME.until)])
-        return replace(history, reassigned_at=find_reassignment(reader, current, survey.traffic, compared))
+        experiment = cls.of(survey, reader.whole.snapshot, calendar, current, covered)
+        compared = experiment.spans_of_states([experiment.phase_at(ALL_TIME.until)])
+        return replace(experiment, reassigned_at=find_reassignment(reader, current, survey.traffic, compared))
 
     @classmethod
     def of(
@@ -83,15 +83,15 @@ class ExperimentHistory:
         current: Contract,
         covered: TimeSpan,
     ) -> Self:
-        """Return the history that a survey shows, without `reassigned_at`."""
+        """Return the experiment that a survey shows, without `reassigned_at`."""
         newest_epoch = snapshot.epochs[snapshot.contracts[-1].version]  # also of a file that no worker has read yet
         versions = []
         for contract in calendar.versions:
             used = survey.traffic.extent(_read_under(survey.traffic, [contract]))
             versions.append(FlagVersion(contract, snapshot.epochs.get(contract.version, newest_epoch), used))
 
-        history = cls(versions, current, survey, calendar, covered)
-        return replace(history, contract=replace(current, variations=history.tested_routes()))
+        experiment = cls(versions, current, survey, calendar, covered)
+        return replace(experiment, contract=replace(current, variations=experiment.tested_routes()))
 
     @property
     def traffic(self) -> TrafficCounts:
@@ -103,7 +103,7 @@ class ExperimentHistory:
         return [version.contract for version in self.versions]
 
     def as_of(self, version: str) -> Self:
-        """Return the history as a version of the flag file interprets it."""
+        """Return the experiment as a version of the flag file interprets it."""
         contract = self._by_version.get(version, self.contract)
         return replace(self, contract=contract)
 

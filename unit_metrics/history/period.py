@@ -7,21 +7,21 @@ from contracts.durations import Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.snapshot import LakeSnapshot, group_partitions, snapshot_of_all_flags
 from sinks.storage import open_storage
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.pieces import identify_files
 from unit_metrics.tasks.reader import ROWS_PER_PART, LakePart, SnapshotReader
 
 
-def end_of_history(history: ExperimentHistory) -> Instant | None:
+def end_of_history(experiment: FlagExperiment) -> Instant | None:
     """Return when the release's first stage began; without states, its first call. None if there is neither.
 
     Each unit's own entry would be too late, since a canary may have changed what the unit did before that.
     """
-    if history.contract.states:
-        first = next(iter(history.spans_of_states(["internal", "canary", "ab"])), None)
+    if experiment.contract.states:
+        first = next(iter(experiment.spans_of_states(["internal", "canary", "ab"])), None)
     else:
-        first = history.traffic.extent(history.is_since_start)
+        first = experiment.traffic.extent(experiment.is_since_start)
     return first.since - ALLOWED_EARLINESS if first else None
 
 

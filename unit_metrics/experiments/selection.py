@@ -24,11 +24,11 @@ from sinks.committing.contract_store import releases_of
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
-from unit_metrics.history.calendar import RECENT, ExperimentCalendar, cleanup_start
-from unit_metrics.history.history import ExperimentHistory, newest_contract
-from unit_metrics.history.late_corrections import find_last_correction
-from unit_metrics.history.survey import FlagSurvey
-from unit_metrics.history.traffic import TrafficQuery
+from unit_metrics.experiments.calendar import RECENT, ExperimentCalendar, cleanup_start
+from unit_metrics.experiments.experiment import FlagExperiment, newest_contract
+from unit_metrics.experiments.late_corrections import find_last_correction
+from unit_metrics.experiments.survey import FlagSurvey
+from unit_metrics.experiments.traffic import TrafficQuery
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -44,26 +44,26 @@ CORRECTION_PERIOD: Final = 4 * DAY
 @contextmanager
 def open_experiment(
     flag: LakePart,
-    experiment: str | None = None,
+    key: str | None = None,
     newer: Contract | None = None,
     open_engine: OpenEngine = LocalEngine,
     progress: Progress = no_progress,
-) -> Iterator[tuple[SnapshotReader, ExperimentHistory]]:
-    """Yield a reader and the history of the experiment with this key, or of the newest one.
+) -> Iterator[tuple[SnapshotReader, FlagExperiment]]:
+    """Yield a reader and the experiment with this key, or of the newest one.
 
     `flag` has all files of one flag. `newer` is a flag file that no worker has read yet. Raises UnknownExperiment.
     """
     calendar = _read_calendar(flag, newer)
-    days = _ExperimentDays.estimate(calendar, experiment, flag.snapshot)
+    days = _ExperimentDays.estimate(calendar, key, flag.snapshot)
 
     with open_engine() as engine:
         while True:
             days = days.with_late_corrections(flag)
             with SnapshotReader.open(flag, lambda: nullcontext(engine), progress, days.selection) as reader:
-                history = ExperimentHistory.read(reader, calendar, days.contract, days.covered)
-                wider = days.widened_for(history)
+                experiment = FlagExperiment.read(reader, calendar, days.contract, days.covered)
+                wider = days.widened_for(experiment)
                 if wider is None:
-                    yield reader, history
+                    yield reader, experiment
                     return
             days = wider
 
@@ -71,10 +71,10 @@ def open_experiment(
 @contextmanager
 def open_present(
     flag: LakePart, traffic: pa.Table, covered: TimeSpan, since: Instant
-) -> Iterator[tuple[SnapshotReader, ExperimentHistory]]:
-    """Yield a reader of the newest experiment's records from a time on, and a history whose survey has only traffic.
+) -> Iterator[tuple[SnapshotReader, FlagExperiment]]:
+    """Yield a reader of the newest experiment's records from a time on, and the experiment, surveyed only for traffic.
 
-    `traffic` and `covered` are those of an earlier history, so the earlier days need not be read.
+    `traffic` and `covered` are those of an earlier survey, so the earlier days need not be read.
     """
     calendar = _read_calendar(flag, None)
     contract = newest_contract(calendar.versions, None)
@@ -82,7 +82,7 @@ def open_present(
         query = TrafficQuery.of(reader.metadata, contract.flag_key, calendar.route_settings)
         counts = query.update(traffic, reader, since)
         survey = FlagSurvey(counts, events={}, closed=(), attributes={}, part_calls=(), joins_by_trace=False, checks={})
-        yield reader, ExperimentHistory.of(survey, flag.snapshot, calendar, contract, covered)
+        yield reader, FlagExperiment.of(survey, flag.snapshot, calendar, contract, covered)
 
 
 def count_experiment_rows(flag: LakePart) -> int:
@@ -99,19 +99,19 @@ def covering(reader: SnapshotReader, span: TimeSpan) -> AbstractContextManager[S
     return reader.reopen(TimeSelection([span]))
 
 
-def had_current_route(reader: SnapshotReader, history: ExperimentHistory, variation: str, time: Instant) -> bool:
+def had_current_route(reader: SnapshotReader, experiment: FlagExperiment, variation: str, time: Instant) -> bool:
     """Return whether a variation has run its current route ever since a time, which may be in a skipped day.
 
     The flag files cannot tell, since a deployment may come before or after the edit. The days around that time usually
     show a replaced route. Only if they do not, all later days are read, up to a past experiment's close.
     """
-    if time - DAY >= history.covered.since or history.covered.since == ALL_TIME.since:
-        return history.had_current_route(variation, time)
+    if time - DAY >= experiment.covered.since or experiment.covered.since == ALL_TIME.since:
+        return experiment.had_current_route(variation, time)
 
-    until = history.covered.until if history.lacks_latest_calls else ALL_TIME.until
+    until = experiment.covered.until if experiment.lacks_latest_calls else ALL_TIME.until
     for span in (TimeSpan(time - DAY, time + DAY), TimeSpan(time - DAY, until)):
         with reader.reopen(TimeSelection([span])) as days:
-            earlier = ExperimentHistory.read(days, history.calendar, history.contract, span)
+            earlier = FlagExperiment.read(days, experiment.calendar, experiment.contract, span)
         if not earlier.had_current_route(variation, time):
             return False
     return True
@@ -170,18 +170,18 @@ class _ExperimentDays:
         last_correction = find_last_correction(flag, TimeSpan(self.covered.since, self._earliest_close))
         return self if last_correction is None else replace(self, corrected_until=last_correction + 1)
 
-    def widened_for(self, history: ExperimentHistory) -> Self | None:
+    def widened_for(self, experiment: FlagExperiment) -> Self | None:
         """Return a wider estimate; None if the traffic confirms this estimate."""
-        if not self._shows_start(history):
+        if not self._shows_start(experiment):
             return replace(self, margin_before=self.margin_before * _MARGIN_GROWTH)
-        if not self._shows_end(history):
+        if not self._shows_end(experiment):
             return replace(self, margin_after=self.margin_after * _MARGIN_GROWTH)
 
-        observed_end = min(cleanup_start(self.contract), history.span.until)
+        observed_end = min(cleanup_start(self.contract), experiment.span.until)
         if observed_end - FIRST_MARGIN > self.ended_at:  # the next flag file was deployed late
             return replace(self, ended_at=observed_end)
 
-        if history.survey.has_versions and not self.with_later_versions:
+        if experiment.survey.has_versions and not self.with_later_versions:
             wider = replace(self, with_later_versions=True)
             if (
                 self._closed_at
@@ -190,20 +190,20 @@ class _ExperimentDays:
                 return wider
         return None
 
-    def _shows_start(self, history: ExperimentHistory) -> bool:
+    def _shows_start(self, experiment: FlagExperiment) -> bool:
         """Return whether an earlier experiment had calls in the margin before the declared start."""
         if self.covered.since == ALL_TIME.since:
             return True
         margin = TimeSpan(self.covered.since, self._declared.since)
-        return history.has_calls_under(self.calendar.before(self.contract.experiment_key), margin)
+        return experiment.has_calls_under(self.calendar.before(self.contract.experiment_key), margin)
 
-    def _shows_end(self, history: ExperimentHistory) -> bool:
+    def _shows_end(self, experiment: FlagExperiment) -> bool:
         """Return whether a later experiment has taken over in the margin after the declared end."""
         if self.covered.until == ALL_TIME.until or self._finished_at:
             return True
         margin = TimeSpan(self._declared.until, self.covered.until)
-        has_successor = history.has_calls_under(self.calendar.after(self.contract.experiment_key), margin)
-        return has_successor and history.span.until <= margin.until
+        has_successor = experiment.has_calls_under(self.calendar.after(self.contract.experiment_key), margin)
+        return has_successor and experiment.span.until <= margin.until
 
     @property
     def _declared(self) -> TimeSpan:

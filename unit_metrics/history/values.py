@@ -26,8 +26,8 @@ from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import is_run_start, map_lookup, to_microseconds
 from sinks.snapshot import known_flag_keys
 from sinks.sql_text import literal, quote_identifier, string_list
-from unit_metrics.cuped.period import list_all_flags, read_once
-from unit_metrics.cuped.unit_histories import UnitHistories, UnitHistory
+from unit_metrics.history.period import list_all_flags, read_once
+from unit_metrics.history.unit_histories import UnitHistories, UnitHistory
 from unit_metrics.kernel.aggregating import aggregate_groups, aggregate_sql
 from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
 from unit_metrics.kernel.event_readings import NamedEvents

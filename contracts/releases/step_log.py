@@ -17,7 +17,7 @@ ReleaseState = Literal["not_started", "running", "expanded", "stopping", "stoppe
 
 
 @dataclass(frozen=True)
-class ReleaseHistory:
+class StepLog:
     """A flag's whole log, as seen from one version of its flag file.
 
     A *release* is the steps under one experiment key. An *attempt* is a part of a release in which one route goes
@@ -220,7 +220,7 @@ class ReleaseHistory:
         return step.is_for(self.terms, self.experiment_key)
 
     def has_same_outcomes(self, steps: Sequence[Step]) -> bool:
-        """Return whether no step was added, taken or abandoned since the history had these steps."""
+        """Return whether no step was added, taken or abandoned since the log had these steps."""
         return [*map(_outcome, self.steps)] == [*map(_outcome, steps)]
 
     def split_before(self, step: Step) -> Split:

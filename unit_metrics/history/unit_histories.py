@@ -1,4 +1,4 @@
-"""What each unit's metrics were before a release. `unit_metrics.cuped` reads that."""
+"""What each unit's metrics were before a release. `unit_metrics.history` reads that."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple, Self

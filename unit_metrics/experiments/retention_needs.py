@@ -150,7 +150,7 @@ class _TestedFlag:
         if contract.state_at(now) == "cleanup":
             return
 
-        is_stopped = self.planned is not None and self.planned.history.is_stopped
+        is_stopped = self.planned is not None and self.planned.step_log.is_stopped
         if self.planned and self.planned.plan.test and (is_stopped or not self.planned.test_end):
             yield self.planned.plan.test + DAY + window  # the test is yet to come, and may end at the next midnight
         if is_stopped:

@@ -19,7 +19,7 @@ from unit_metrics.files.listing import DataFile, find_files
 
 
 @dataclass(frozen=True, slots=True)
-class ImportHistory:
+class EarlierImports:
     """The earlier imports of a lake, compared with the files of a new import."""
 
     lake: str

@@ -13,8 +13,8 @@ from contracts.durations import MINUTE, Instant
 from contracts.flags import ROUTE_COLUMNS
 from contracts.wire.route_settings import HELPER_MODELS, STEP_MODELS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
-from unit_metrics.history.call_reports import REPORT_COLUMNS, CallReport, encode_reports
-from unit_metrics.history.time_steps import StepCounts
+from unit_metrics.experiments.call_reports import REPORT_COLUMNS, CallReport, encode_reports
+from unit_metrics.experiments.time_steps import StepCounts
 from unit_metrics.kernel.calls import find_evaluations
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.record_selection import RecordSelection
@@ -174,7 +174,7 @@ class TrafficQuery:
         """Return the calls of a part, given the results of `count`. Facts stand in for deleted exposures."""
         counts = [pa.Table.from_batches(batches, _COUNTED_CALLS)]
         if self.events_since:
-            facts = records.tables.sql(render("history/traffic.sql", slot=SLOT, **asdict(self)))
+            facts = records.tables.sql(render("experiments/traffic.sql", slot=SLOT, **asdict(self)))
             counts.append(facts.to_arrow_table().cast(_COUNTED_CALLS))
         return _add_up(counts)
 

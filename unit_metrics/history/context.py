@@ -4,11 +4,11 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from contracts.errors import DamagedFile
-from unit_metrics.cuped.assignments import Assignments, read_assignments, sample_other_flags
-from unit_metrics.cuped.period import end_of_history
-from unit_metrics.cuped.unit_histories import UnitHistories
-from unit_metrics.cuped.values import read_histories, span_of_history
-from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.experiments.experiment import FlagExperiment
+from unit_metrics.history.assignments import Assignments, read_assignments, sample_other_flags
+from unit_metrics.history.period import end_of_history
+from unit_metrics.history.unit_histories import UnitHistories
+from unit_metrics.history.values import read_histories, span_of_history
 from unit_metrics.kernel.spans import is_during
 from unit_metrics.tasks.reader import SnapshotReader
 
@@ -25,10 +25,10 @@ class UnitContext:
     """Why nothing could be read. A damaged file of another flag must not stop a readout."""
 
     @classmethod
-    def read(cls, reader: SnapshotReader, history: ExperimentHistory) -> Self:
-        contract, traffic = history.contract, history.traffic
-        until = end_of_history(history)
-        test = traffic.extent(is_during(history.spans_of_states(["ab"]), traffic.last))
+    def read(cls, reader: SnapshotReader, experiment: FlagExperiment) -> Self:
+        contract, traffic = experiment.contract, experiment.traffic
+        until = end_of_history(experiment)
+        test = traffic.extent(is_during(experiment.spans_of_states(["ab"]), traffic.last))
         if until is None or test is None:
             return cls()
         try:

@@ -10,8 +10,8 @@ from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract
 from sinks.formats.arrays import Integers
 from sinks.sql_text import literal
-from unit_metrics.history.silences import find_silences
-from unit_metrics.history.traffic import SLOT, TrafficCounts
+from unit_metrics.experiments.silences import find_silences
+from unit_metrics.experiments.traffic import SLOT, TrafficCounts
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
