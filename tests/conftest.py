@@ -39,8 +39,8 @@ LONG_FILES = (
     "tests/operations/topics/test_random_changes.py",
     "tests/readout/test_on_dask.py",
     "tests/readout/test_slices.py",
-    "tests/test_demo.py",
-    "tests/test_guarded.py",
+    "tests/operations/demo/test_demo.py",
+    "tests/responder/respond/test_guarded.py",
 )
 """These files start early, so that none of them runs alone at the end. `pytest --durations 20` lists such files."""
 

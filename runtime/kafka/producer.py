@@ -24,7 +24,7 @@ RELIABLE_PRODUCER_OPTIONS: Final[Mapping[str, str | int | bool]] = {
     "enable.idempotence": True,
     "partitioner": "murmur2_random",  # as Java clients place keys
     # With several requests in flight, librdkafka (2.16) reports a refused batch as acknowledged once the next one is:
-    # of 260 runs that wrote to new topics, 12 lost a record or two. See tests/test_acknowledged.py.
+    # of 260 runs that wrote to new topics, 12 lost a record or two. See tests/runtime/kafka/test_acknowledged.py.
     "max.in.flight": 1,
 }
 """Settings of librdkafka that store each acknowledged record exactly once, in the partition that Java would choose."""

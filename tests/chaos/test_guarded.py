@@ -1,4 +1,4 @@
-"""The table of tests/test_guarded.py with real processes, Apache Kafka and MinIO.
+"""The table of tests/responder/respond/test_guarded.py with real processes, Apache Kafka and MinIO.
 
 Checkpoints are ten times as frequent as by default. `CHAOS_CHECKPOINT_INTERVAL=60s` plays the table at default speed.
 """

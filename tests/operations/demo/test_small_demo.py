@@ -1,4 +1,4 @@
-"""The smallest demo runs from the embedded broker to the readout. tests/test_demo.py runs the whole demo."""
+"""The smallest demo runs from the embedded broker to the readout. test_demo.py runs the whole demo."""
 
 import re
 from datetime import UTC, date, datetime

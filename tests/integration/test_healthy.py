@@ -1,6 +1,7 @@
 """Healthy but unusual deployments. The join, the rules, the silence watch and the readout must leave each alone.
 
-When you add a check, add the healthy deployment that looks most like its fault. tests/test_guarded.py has the faults.
+When you add a check, add the healthy deployment that looks most like its fault.
+tests/responder/respond/test_guarded.py has the faults.
 """
 
 import pytest
