@@ -84,7 +84,7 @@ def test_a_rollback_is_verified(name, roll_back, tmp_path):
         assert roll_back(name, sdks.KEY, stand_in) == ["changed", "rolled_back"]
 
 
-@pytest.mark.skipif("TEST_UNLEASH_URL" not in os.environ, reason="needs a real Unleash; see CONTRIBUTING.md")
+@pytest.mark.skipif("TEST_UNLEASH_URL" not in os.environ, reason="needs Unleash; see docs/contributing-ci.md")
 def test_a_rollback_in_a_real_unleash_is_verified(roll_back):
     url, token, key = os.environ["TEST_UNLEASH_URL"], os.environ["TEST_UNLEASH_TOKEN"], f"flag-{uuid4().hex}"
     admin, flags = ApiClient(url, {"Authorization": token}), "/api/admin/projects/default/features"

@@ -7,22 +7,31 @@ import pytest
 
 from tests.support import ROOT
 
-PAGES = ("CONTRIBUTING.md", "docs/architecture.md")
+GUIDES = sorted(f"docs/{page.name}" for page in ROOT.glob("docs/contributing-*.md"))
+CONTRIBUTING = "\n".join((ROOT / page).read_text() for page in ("CONTRIBUTING.md", *GUIDES))
+PAGES = {"contributing": CONTRIBUTING, "architecture": (ROOT / "docs/architecture.md").read_text()}
 FILE = re.compile(
     r"`((?:[a-z_]+/)*[a-z_]+\.(?:py|sql|md|txt)|(?:cli|tests|sinks|pipeline|readout|contracts)/[a-z_/]*)`"
 )
 DEFINED = re.compile(r"`(\w+)` in `([\w/]+\.py)`")
 
 
+def test_the_first_page_is_short_and_links_to_every_guide():
+    page = (ROOT / "CONTRIBUTING.md").read_text()
+    assert len(page.split()) < 600
+    assert GUIDES
+    assert [guide for guide in GUIDES if f"]({guide})" not in page] == []
+
+
 @pytest.mark.parametrize("page", PAGES)
 def test_every_file_named_in_the_docs_exists(page):
-    named = FILE.findall((ROOT / page).read_text())
+    named = FILE.findall(PAGES[page])
     assert len(named) > 10
     assert [name for name in named if not (ROOT / name).exists()] == []
 
 
 def test_every_definition_named_in_the_docs_exists():
-    named = DEFINED.findall((ROOT / "CONTRIBUTING.md").read_text())
+    named = DEFINED.findall(CONTRIBUTING)
     assert len(named) >= 5
     for name, file in named:
         assert re.search(rf"^\s*(def |class )?{name}\b", (ROOT / file).read_text(), re.MULTILINE), name

@@ -69,7 +69,8 @@ def is_documented(name: str) -> bool:
 
 @cache
 def _words_of_manual() -> set[str]:
-    pages = (path for path in manual_pages().values() if path.name != "CHANGELOG.md")
+    """Return the words that make a name public. The changelog and the contributors' guides also have private names."""
+    pages = (path for path in manual_pages().values() if not path.name.startswith(("CHANGELOG", "contributing-")))
     text = " ".join(path.read_text() for path in pages).lower()
     return {*re.findall(r"[\w-]+", text), *re.findall(r"\w+", text)}
 
