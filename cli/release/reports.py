@@ -59,7 +59,7 @@ def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
     print_table(summary)
 
 
-def step_log(
+def history(
     flag: FlagArgument,
     *,
     experiment: Annotated[str | None, typer.Option(metavar="KEY", help="Show only this release, in full.")] = None,
