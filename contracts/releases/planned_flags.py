@@ -178,7 +178,7 @@ class PlannedFlag:
         """
         approvals = [*filter(_approves_routes, self.step_log.taken)]
         terms = approvals[-1].terms if approvals else None
-        if terms is None or terms.is_inferred:
+        if terms is None:
             return True
 
         # Each approved route, with the name and the route of the variation that it was compared with.
@@ -195,17 +195,13 @@ class PlannedFlag:
 
     @property
     def test_end(self) -> datetime | None:
-        """When the A/B test ends.
-
-        Without a pause, a test of a week or more ends at midnight, as all tests of version 0.6.0 do.
-        """
+        """When the A/B test ends. Without a pause, a test of a week or more ends at midnight."""
         test = next((step for step in self.step_log.measured_steps if step.kind == "ab"), None)
         if test is None or test.since is None:
             return None
         length = timedelta(microseconds=(test.terms or self.terms).test_us or 0)
         end = test.since.astimezone(UTC) + length
-        is_of_earlier_version = test.terms is not None and test.terms.is_inferred
-        return self._after_pauses(test, _next_midnight(end) if length >= _WEEK or is_of_earlier_version else end)
+        return self._after_pauses(test, _next_midnight(end) if length >= _WEEK else end)
 
     @property
     def stage_deadline(self) -> datetime | None:

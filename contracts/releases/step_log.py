@@ -97,6 +97,15 @@ class StepLog:
         return self.taken[-1] if self.taken else None
 
     @property
+    def enforced(self) -> Step | None:
+        """The last step taken, if a responder may move users to keep to it.
+
+        Terms that the step did not record are a guess at what was approved, so then a person is asked.
+        """
+        last = self.last_taken
+        return last if last and last.terms and not last.terms.is_inferred else None
+
+    @property
     def last_attempt(self) -> list[Step]:
         """The steps of the flag's newest attempt, which may be of an earlier release or route."""
         return self._attempts[-1] if self._attempts else []
@@ -213,7 +222,7 @@ class StepLog:
         confirmed = {step.begun_at for step in self.taken}
         settled = {step.number for step in self.all_steps if step.is_taken or step.status == "dropped"}
         writes = (step for step in self.records if step.status == "applying" and step.begun_at not in confirmed)
-        return [step for step in writes if step.number >= first and step.number in settled and not step.is_legacy]
+        return [step for step in writes if step.number >= first and step.number in settled]
 
     def covers(self, step: Step) -> bool:
         """Return whether a step was approved for the route that the candidate has now."""

@@ -107,7 +107,7 @@ class StepTerms(Struct, frozen=True, kw_only=True):
     test_us: Duration | None
     """The length of the A/B test."""
     is_inferred: bool = False
-    """Whether the step is of version 0.6.0, which recorded only the version of the flag file."""
+    """Whether the step did not record its terms, so they are those of the flag file with its `version`."""
 
     def has_same_candidate(self, other: StepTerms) -> bool:
         """Return whether the candidate's route is unchanged, apart from changes that control has got too."""
@@ -145,7 +145,7 @@ class Step(Struct, frozen=True, kw_only=True):
     version: str
     """The version of the flag file that was approved."""
     terms: StepTerms | None = None
-    """Null for a step of version 0.6.0 whose flag file the lake lacks."""
+    """Null if the step did not record them, and the lake lacks its flag file."""
     why: str | None = None
     """The reason for a step that the readout did not propose."""
     readout: str | None = None
@@ -221,11 +221,6 @@ class Step(Struct, frozen=True, kw_only=True):
     @property
     def candidate(self) -> str:
         return self.terms.candidate if self.terms else "candidate"
-
-    @property
-    def is_legacy(self) -> bool:
-        """Whether version 0.6.0 has recorded the step."""
-        return self.terms is None or self.terms.is_inferred
 
     def is_for(self, terms: StepTerms | None, experiment_key: str | None) -> bool:
         """Return whether the step is about this candidate. If its route is unknown, the experiment key decides."""

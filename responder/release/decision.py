@@ -74,9 +74,9 @@ def _take_back(situation: ReleaseSituation) -> Step | None:
     if not situation.sets_splits:
         return None
 
-    # The approval was for another route. Version 0.6.0 allowed that, and an upgrade must not move users.
-    last = step_log.last_taken
-    if last and last.terms and not last.is_legacy and last.split.serves_candidate and not step_log.covers(last):
+    # The approval was for another route.
+    last = step_log.enforced
+    if last and last.terms and last.split.serves_candidate and not step_log.covers(last):
         is_still_set = service is None or (situation.service_exceeds and not service.served.exceeds(last.split))
         if is_still_set and _runs_another_route(flag, last.terms):
             why = f"Step {last.position} was approved for another route of {flag.candidate}"
@@ -109,7 +109,7 @@ def _runs_another_route(flag: PlannedFlag, approved: StepTerms) -> bool:
 def _stop_unapproved(situation: ReleaseSituation) -> Step | None:
     """Return the plan's automatic stop, if unapproved users get a candidate that was stopped, or that is harmful."""
     stop = situation.step_log.stop
-    is_known_as_bad = (stop and not stop.is_legacy) or situation.recommendation == "roll_back"
+    is_known_as_bad = (stop and stop == situation.step_log.enforced) or situation.recommendation == "roll_back"
     would_change_flag = situation.served is None or situation.served.serves_candidate
     if situation.has_excess and is_known_as_bad and would_change_flag and "stop" in situation.flag.plan.automatic:
         return new_stop(

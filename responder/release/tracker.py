@@ -96,10 +96,8 @@ def _is_left_open(flag: PlannedFlag, present_file: Contract | None) -> bool:
     That is so while it has a pending step or an unverified stop, or may have users for whom the file has no state.
     """
     step_log = flag.step_log
-    if step_log.pending:
+    if step_log.pending or step_log.state == "stopping":
         return True
-    if step_log.stop and step_log.state == "stopping":
-        return not step_log.stop.is_legacy
 
     may_have_users = step_log.state == "running" or bool(step_log.unconfirmed_writes)
     is_run_by_hand = present_file and any(state != "offline" for state, _ in present_file.states)

@@ -160,7 +160,7 @@ class Rollback:
         """Return whether to change the flag: for the first time, or again because a stopped candidate has users."""
         if not self.state.is_written:
             return True
-        if self.stop is None or self.stop.is_legacy:
+        if self.stop is None:
             return False
         if self.is_served is not None:
             return self.is_served

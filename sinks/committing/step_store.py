@@ -2,15 +2,13 @@
 
 import hashlib
 from collections.abc import Callable
-from contextlib import suppress
 
 import msgspec
-from msgspec.structs import replace
 
 from contracts.errors import DamagedFile
 from contracts.flags import Contract
-from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
+from sinks.committing.old_steps import convert_step
 from sinks.folders import Folder
 from sinks.storage import DAMAGED_FILE_FIX, Storage
 from sinks.storage.directory_cache import DirectoryCache
@@ -55,16 +53,11 @@ class StepStore:
         return is_created
 
     def _parse_record(self, name: str, content: bytes) -> Step:
-        """Return a record. If it has no terms, they are taken from the flag file that was approved."""
         try:
             step = msgspec.json.decode(content, type=Step)
         except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
             raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
-        if step.terms is None:
-            with suppress(FileNotFoundError):
-                terms = PlannedFlag(self._load_plan(step.version)).terms
-                return replace(step, terms=replace(terms, is_inferred=True))
-        return step
+        return convert_step(step, self._load_plan)
 
 
 def log_id(key: str) -> str:

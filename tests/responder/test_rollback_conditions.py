@@ -102,7 +102,6 @@ def test_only_a_stop_is_written_again_and_only_if_its_candidate_has_users(stop, 
 
     assert needs_write(stop) == is_needed
     assert not needs_write(None)
-    assert not needs_write(msgspec.structs.replace(stop, terms=None))
 
 
 def test_a_problem_is_kept_until_a_write_succeeds():

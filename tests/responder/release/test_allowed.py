@@ -12,6 +12,7 @@ from pipeline.flag_files.in_use import FlagsInUse
 from readout.decide.explain.release_steps import UNAPPROVED
 from responder.flag_services import flag_service
 from responder.release.approvals import StepNotPossible
+from responder.release.desk import ReleaseDesk
 from sinks.committing.contract_store import ContractStore
 from tests.support.flag_services.apis import webhook
 from tests.support.flag_services.splits import FLAGS
@@ -37,6 +38,15 @@ def go(release, *advice):
     for next_step in advice:
         release.says(next_step)
         release.respond()
+
+
+def remove_terms(release):
+    """Store the steps as version 0.6.0 did, and start another responder."""
+    for file in (release.storage.root / "steps").glob("*/*.json"):
+        file.write_bytes(msgspec.json.encode(json.loads(file.read_bytes()) | {"terms": None}))
+    release.desk = ReleaseDesk(release.storage, release.flag.key)
+    release.process = Process(release, release.flag.service())
+    release.inbox.clear()
 
 
 def stop(release):
@@ -276,14 +286,47 @@ def test_two_responders_notify_once_of_a_rollback(release):
 @pytest.mark.parametrize("advice", [[], ["start_test"], ["start_test", "expand"]], ids=["canary", "ab", "expand"])
 def test_steps_without_terms_move_no_user_and_still_name_their_route(release, advice):
     go(release, *advice, "continue")
-    for file in (release.storage.root / "steps").glob("*/*.json"):
-        file.write_bytes(msgspec.json.encode(json.loads(file.read_bytes()) | {"terms": None}))
     users, steps = release.flag.served(), release.steps
-    release.process = Process(release, release.flag.service())
-    release.inbox.clear()
+    remove_terms(release)
     release.respond()
     assert (release.flag.served(), release.steps, release.inbox) == (users, steps, [])
 
     release.edit("candidate: new", "candidate: newer")
     go(release, "start_test")
     assert (release.flag.served(), release.inbox.titles) == (users, [UNAPPROVED])
+
+
+@pytest.mark.parametrize("has_terms", [True, False])
+@pytest.mark.parametrize("traffic", ["too_few", "shown"], ids=["applied", "verified"])
+def test_a_restart_by_hand_is_undone_only_after_a_stop_with_terms(tmp_path, traffic, has_terms):
+    with FLAGS["featbit"](tmp_path, lambda: 0) as flag:
+        release = ScriptedRehearsal(tmp_path, flag, "canary: 20%, test: 14d, automatic: [stop]")
+        release.begin_canary()
+        release.traffic = traffic
+        release.stop()
+        release.respond()
+        assert release.steps[-1] == ("stop", "verified" if traffic == "shown" else "applied")
+
+        flag.set_by_hand(0.2)
+        users = flag.served()
+        if not has_terms:
+            remove_terms(release)
+        go(release, "continue")
+        assert users
+        assert flag.served() == (set() if has_terms else users)
+        assert has_terms or release.inbox.alarms == [UNAPPROVED]
+
+
+def test_a_pending_stop_without_terms_is_carried_out(release):
+    release.stop()
+    remove_terms(release)
+    release.respond()
+    assert (release.steps[-1], release.flag.served()) == (("stop", "verified"), set())
+
+
+def test_an_edit_of_control_after_steps_without_terms_moves_no_user(release):
+    users = release.flag.served()
+    remove_terms(release)
+    release.edit("control: old", "control: older")
+    go(release, "start_test")
+    assert (release.flag.served(), release.inbox.titles) == (users, ["Users get a route that was not approved"])
