@@ -9,7 +9,7 @@ import math
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import combinations, product
-from typing import Final, NamedTuple, Self
+from typing import Final, Self
 
 import numpy as np
 
@@ -19,6 +19,7 @@ from contracts.text.formatting import count_of
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, PassedCheck, SampleShare
 from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
 from operations.doctor.variations import MIN_DIFFERENCE, MIN_UNITS, SIGNIFICANCE_LEVEL
+from readout.overlap import Overlap
 from sinks.formats.arrays import Booleans, Integers
 
 _TIME_SLICES: Final = 20
@@ -47,33 +48,6 @@ class _Assignments:
             targeted = [trait for trait in targeted if not _names_variation(trait, variation)]
         stratum = _encode(zip(*targeted, strict=True)) if targeted else np.zeros_like(unit)
         return cls(flag.contract.flag_key, events, unit, variation, stratum)
-
-
-class _Overlap(NamedTuple):
-    """How many units have one variation of one flag and one variation of another flag, compared with chance."""
-
-    excess: float
-    variance: float
-    difference: float
-    """By how much having either variation raises the share of units with the other variation."""
-
-    @classmethod
-    def of(cls, has_first: Booleans, has_second: Booleans, stratum: Integers) -> Self:
-        """Add up the strata, as the Cochran-Mantel-Haenszel test does."""
-        size = np.bincount(stratum)
-        first_share, second_share = (np.bincount(stratum, has) / size for has in (has_first, has_second))
-        first_spread, second_spread = (size * share * (1 - share) for share in (first_share, second_share))
-        excess = float((has_first & has_second).sum() - (size * first_share * second_share).sum())
-        variance = float((first_spread * second_spread / np.maximum(size - 1, 1)).sum())
-        return cls(excess, variance, excess / min(first_spread.sum(), second_spread.sum()) if variance else 0.0)
-
-    @property
-    def is_dependent(self) -> bool:
-        """Whether the excess is large and beyond chance. Bennett's inequality holds for rare variations too."""
-        if self.difference < MIN_DIFFERENCE:
-            return False
-        exponent = (self.variance + self.excess) * math.log1p(self.excess / self.variance) - self.excess
-        return math.exp(-exponent) < SIGNIFICANCE_LEVEL
 
 
 def check_independence(sample: TopicsSample) -> Iterator[CheckResult]:
@@ -105,7 +79,7 @@ def _find_dependence(
     strata = first.stratum[first_rows] * len(second.events) + second.stratum[second_rows]
     _, stratum = np.unique(strata, return_inverse=True)
     pairs = product(_members(first.variation[first_rows]), _members(second.variation[second_rows]))
-    dependent = [pair for pair in pairs if _Overlap.of(*pair, stratum).is_dependent]
+    dependent = [pair for pair in pairs if _go_together(*pair, stratum)]
     if not dependent:
         return
 
@@ -121,6 +95,16 @@ def _find_dependence(
         f"have {other_variation} of {second.flag_key}, against {among_others} other units",
         example.position,
     )
+
+
+def _go_together(has_first: Booleans, has_second: Booleans, stratum: Integers) -> bool:
+    """Return whether far more units have both variations than chance explains."""
+    units = np.bincount(stratum)
+    first, second, both = (
+        np.bincount(stratum[has], minlength=len(units)) for has in (has_first, has_second, has_first & has_second)
+    )
+    overlap = Overlap.of(units=units, first=first, second=second, both=both)
+    return overlap.difference >= MIN_DIFFERENCE and overlap.is_significant(SIGNIFICANCE_LEVEL)
 
 
 def _members(variation: Integers) -> list[Booleans]:

@@ -1,14 +1,19 @@
 """Finds the flags whose variations go together with the variations of a test, as if they had the same split."""
 
 from collections.abc import Sequence
+from typing import Final
 
 import numpy as np
 
-from readout.statistics import SPLIT_LEVEL, proportions_differ
+from readout.overlap import Overlap
+from readout.statistics import SPLIT_LEVEL
 from sinks.formats.arrays import Integers, is_in_sorted
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.assignments import Assignments
+
+_LEVEL: Final = SPLIT_LEVEL / 4
+"""The level of one readout. Repeated readouts of a growing test then raise a false alarm in under 1% of tests."""
 
 
 def find_dependent_flags(cohort: Cohort, assignments: Assignments, *, among_exposed: bool) -> list[str]:
@@ -23,14 +28,27 @@ def find_dependent_flags(cohort: Cohort, assignments: Assignments, *, among_expo
     if not assignments or not compared:
         return []
     control, candidate = cohort.summarise(_count_units, assignments, cohort.weights.period_starts)
-    level = SPLIT_LEVEL / (len(compared) * sum(map(len, assignments.values())))
+    level = _LEVEL / sum(map(len, assignments.values()))
+    entered = np.array([[period.control, period.candidate] for period in cohort.periods]).T
 
-    def depends(flag: str, period: int) -> bool:
-        exposed, *by_variation = np.column_stack([control[flag][:, period], candidate[flag][:, period]]).tolist()
-        units = exposed if among_exposed else [cohort.periods[period].control, cohort.periods[period].candidate]
-        return any(proportions_differ(marked, units, level) for marked in by_variation)
+    def depends(flag: str) -> bool:
+        exposed, *by_variation = np.stack([control[flag], candidate[flag]], axis=1)[:, :, compared]
+        units = exposed if among_exposed else entered[:, compared]
+        return any(differs_by_variation(marked, units, level) for marked in by_variation)
 
-    return [flag for flag in sorted(assignments) if any(depends(flag, period) for period in compared)]
+    return [*filter(depends, sorted(assignments))]
+
+
+def differs_by_variation(marked: Integers, units: Integers, level: float) -> bool:
+    """Return whether the marked units are more common in control, or in the candidate.
+
+    Both counts have a row for control and a row for the candidate, and a column for each period.
+    """
+    overlaps = (
+        Overlap.of(units=units.sum(axis=0), first=own_units, second=marked.sum(axis=0), both=own_marked)
+        for own_units, own_marked in zip(units, marked, strict=True)
+    )
+    return any(overlap.is_significant(level) for overlap in overlaps)
 
 
 def _count_units(group: UnitGroup, assignments: Assignments, period_starts: Sequence[int]) -> dict[str, Integers]:
