@@ -10,10 +10,10 @@ from typing import Final
 import pyarrow as pa
 
 from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
-from export.digests import digest_of
 from operations.results.tables import effect_columns, over_time_columns
 from readout.result import MetricRow, SegmentRow
 from sinks.formats import tables as lake_tables
+from sinks.formats.digests import digest_of
 from unit_metrics.views.unit_tables import UNIT_COLUMNS, VALUE_COLUMNS
 
 COMMENTS: Final[Mapping[str, Mapping[str, str]]] = tomllib.loads(
@@ -122,7 +122,7 @@ FACTS: Final = TableSpec(
     {field.name: field.type for field in lake_tables.FACTS},
     is_daily=True,
     order=("flag_key", "window_start"),
-    version=2,
+    version=3,
 )
 
 PROBLEMS: Final = TableSpec(

@@ -14,7 +14,7 @@ import msgspec
 import pyarrow as pa
 
 from contracts.durations import Instant
-from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
+from contracts.events import UNASSIGNED_EVENT
 from contracts.flags import Contract, ContractBook
 from contracts.wire.columns import Kind
 from operations.importing.destinations import EventBatches, LocalLake
@@ -22,6 +22,7 @@ from pipeline.join.stored_values import to_records
 from readout.decide.plan import PlanningInputs
 from readout.observe.rehearsal import length_of_rehearsal, rehearse
 from runtime.settings import Settings
+from sinks.formats.anonymous_units import IS_ANONYMOUS_SQL
 from sinks.storage.temporary import process_directory
 from unit_metrics.lake.connection import translated_errors
 from unit_metrics.tasks.engine import LocalEngine
@@ -32,12 +33,12 @@ _MAX_EVENTS: Final = 100_000
 
 _ENDINGS: Final = ("failed", "cancelled", "fallbackUsed")
 
-_EVENTS: Final = """
+_EVENTS: Final = f"""
     -- A row is an event without a flag, of a unit that has had control's model.
     WITH events AS (
         SELECT *, event = $request AND regexp_full_match(coalesce(attributes['modelRoute'], ''), $model) AS is_control
         FROM source.unit_records
-        WHERE event_time >= make_timestamptz($since) AND NOT starts_with(unit_id, $anonymous)
+        WHERE event_time >= make_timestamptz($since) AND NOT {IS_ANONYMOUS_SQL}
     ),
     of_units AS (FROM events WHERE unit_id IN (SELECT unit_id FROM events WHERE is_control))
     SELECT
@@ -45,7 +46,7 @@ _EVENTS: Final = """
         confirmed, is_control, one_in
     FROM of_units, (SELECT count(*) // $max_events + 1 AS one_in FROM of_units)
     WHERE hash(unit_id) % one_in::UBIGINT = 0
-"""
+"""  # noqa: S608 - our own constant
 
 
 def rehearse_unassigned(settings: Settings, contract: Contract, now: Instant) -> PlanningInputs | None:
@@ -76,7 +77,6 @@ def _control_model(contract: Contract) -> str | None:
 def _read_events(lake: str, contract: Contract, since: Instant) -> pa.Table:
     parameters = {
         "request": UNASSIGNED_EVENT,
-        "anonymous": ANONYMOUS_UNIT_PREFIX,
         "model": _control_model(contract) or ".*",
         "since": since,
         "max_events": _MAX_EVENTS,

@@ -12,13 +12,13 @@ import msgspec
 
 from contracts.durations import Duration, Instant
 from contracts.flags import Contract
-from export.digests import digest_of
 from export.lake_state import LakeState
 from export.specs import OVER_TIME, RESULTS, SEGMENTS, UNIT_METRICS, UNITS
 from operations.readout_jobs.fingerprint import fingerprint_of, records_fingerprint
 from operations.readout_jobs.freshness import MAX_AGE, ReadoutInputs, choose_refresh
 from operations.readout_jobs.inputs import COST_PER_ROW
 from readout.observe.metadata import FlagMetadata, MetadataReader
+from sinks.formats.digests import digest_of
 from sinks.snapshot import LakeListing, LakeSnapshot
 from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection

@@ -13,8 +13,8 @@ import pyarrow.parquet as pq
 from contracts.wire.columns import TIMESTAMP
 from export.comparisons.experiments import ExportedExperiment
 from export.destination.table import Table, open_file
-from export.digests import digest_of
 from export.specs import RESULTS
+from sinks.formats.digests import digest_of
 
 KEY: Final = "results"
 REMOVED: Final = "removed"

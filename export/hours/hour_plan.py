@@ -13,7 +13,6 @@ import pyarrow.compute as pc
 
 from contracts.durations import DAY
 from contracts.errors import DamagedFile
-from export.digests import digest_of
 from export.hours.known_hours import KnownHours, checksum_of
 from export.hours.tables import HOURLY_TABLES, SEGMENTS, FromCalls, HourlyTable
 from export.index.file_summaries import SUM, LakeFile, Part, Sums, add_up, possible_hours, with_only
@@ -24,6 +23,7 @@ from export.index.shards import NEAR_DAYS
 from export.rows.file_rows import hours_of_rows
 from export.rows.gap_rows import gap_rows
 from sinks.committing.manifest import SegmentRef
+from sinks.formats.digests import digest_of
 from sinks.formats.file_index import flag_tag, may_have_flag
 from sinks.formats.tables import day_of
 from sinks.snapshot import LakeSnapshot

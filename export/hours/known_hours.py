@@ -11,13 +11,13 @@ import numpy as np
 
 from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract
-from export.digests import digest_of
 from export.index.file_summaries import Part, Sums, VersionedEvent, decode_traits
 from export.index.links import Links, linked_hours
 from export.index.record_hashes import HOURS_PER_DAY, SubjectKind
 from export.rows.attributes import AttributeFilter
 from export.rows.request_rules import FirstAnswer, RequestRules, read_rules
 from sinks.formats.arrays import is_run_start
+from sinks.formats.digests import digest_of
 from sinks.snapshot import longest_window_of
 from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.lake.absent_values import MetricKey

@@ -16,7 +16,6 @@ import numpy as np
 
 from contracts.durations import DAY, Duration, Instant
 from contracts.errors import DamagedFile
-from export.digests import digest_of
 from export.index.day_links import DaySums
 from export.index.file_summaries import (
     FileReader,
@@ -36,6 +35,7 @@ from export.lake_state import LakeState
 from export.rows.request_rules import FirstAnswer, earliest
 from export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.formats.arrays import Integers
+from sinks.formats.digests import digest_of
 from sinks.formats.parquet import writer_partition
 from sinks.snapshot import LakeSnapshot, take_snapshot
 from sinks.storage import open_storage

@@ -13,7 +13,6 @@ from msgspec import structs
 
 from contracts.durations import HOUR, Instant
 from contracts.errors import DamagedFile
-from export.digests import digest_of
 from export.index.day_links import DayLinks, DaySums, changed_days
 from export.index.file_summaries import (
     FileReader,
@@ -34,6 +33,7 @@ from export.index.record_hashes import HOURS_PER_DAY, Records
 from export.index.subjects import Entries, scan_for_entries
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import Booleans
+from sinks.formats.digests import digest_of
 from sinks.snapshot import missing_error
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.lake.connection import query_snapshot_tables

@@ -12,11 +12,11 @@ from contracts.durations import HOUR
 from contracts.flags import ROUTE_DIMENSIONS
 from contracts.wire.markers import CORRECTED_MARKER
 from contracts.wire.positions import PositionSet
-from export.digests import digest_of
 from export.specs import FACTS, PROBLEMS, TableSpec
 from sinks.committing.manifest import FileRef
 from sinks.folders import Folder
 from sinks.formats.arrays import DictionaryColumn, Integers, map_lookup, to_microseconds
+from sinks.formats.digests import digest_of
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.formats.tables import read_table_file
 from sinks.formats.version_1 import missing_fact_values

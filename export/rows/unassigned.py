@@ -10,6 +10,7 @@ import pyarrow.compute as pc
 
 from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
 from contracts.flags import ROUTE_DIMENSIONS
+from sinks.formats.anonymous_units import find_anonymous
 from sinks.formats.arrays import (
     Booleans,
     DictionaryColumn,
@@ -107,4 +108,4 @@ class UnitAliases:
 
 
 def _is_anonymous(rows: pa.Table) -> pa.ChunkedArray:
-    return pc.and_(rows["flag_key"].is_null(), pc.starts_with(rows["unit_id"], ANONYMOUS_UNIT_PREFIX))
+    return pc.and_(rows["flag_key"].is_null(), find_anonymous(rows["unit_id"]))

@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 from contracts.dead_letters import CORRECTED_HEADER, ORIGIN_HEADER, REPLAYED_HEADER, RecordRefusal
 from contracts.durations import DAY, HOUR, Instant
 from contracts.errors import KafkaError
-from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
+from contracts.events import UNASSIGNED_EVENT
 from contracts.flags import Contract, ContractBook, Metric
 from contracts.records import Record
 from contracts.wire.columns import EVENT, KINDS, Kind
@@ -30,6 +30,7 @@ from runtime.kafka.topic_checks import TopicProblem
 from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
+from sinks.formats.anonymous_units import is_anonymous
 from sinks.formats.arrays import Integers, id_lookup, to_microseconds
 from sinks.replay_ledger import settled_positions
 from sinks.storage import Storage
@@ -213,7 +214,7 @@ class TopicsSample:
             topic.kind: [
                 event
                 for event in _by_flag(topic.unit_events)[""]
-                if event.name != UNASSIGNED_EVENT and not event.unit.startswith(ANONYMOUS_UNIT_PREFIX)
+                if event.name != UNASSIGNED_EVENT and not is_anonymous(event.unit)
             ]
             for topic in self.topics
         }

@@ -16,6 +16,7 @@ from contracts.wire.surrogates import replace_half_pairs
 from sinks.committing.archives import table_files
 from sinks.committing.commit import detect_fencing
 from sinks.committing.lineage import Lineage, lineages
+from sinks.formats.anonymous_units import find_anonymous
 from sinks.formats.segments import RESIDUE, SEGMENT, open_segment
 from sinks.formats.tables import TABLES, read_table_file
 from sinks.maintenance.mentions import MIN_SEARCHED_ID_LENGTH
@@ -77,7 +78,7 @@ def requests_of_users(storage: Storage, ids: Collection[str]) -> set[tuple[str, 
     stems = pa.array([ANONYMOUS_UNIT_PREFIX + user for user in users], pa.string())
 
     def is_named_after_user(unit_ids: pa.ChunkedArray) -> pa.ChunkedArray:
-        anonymous = pc.if_else(pc.starts_with(unit_ids, ANONYMOUS_UNIT_PREFIX), unit_ids, None)
+        anonymous = pc.if_else(find_anonymous(unit_ids), unit_ids, None)
         return pc.is_in(pc.replace_substring_regex(anonymous, _LAST_PART, ""), stems)
 
     units = _select_units(storage, is_named_after_user)

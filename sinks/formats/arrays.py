@@ -10,7 +10,6 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.events import ANONYMOUS_UNIT_PREFIX
 from contracts.metrics.conditions import Condition
 from contracts.wire.columns import plain_type
 from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
@@ -225,12 +224,6 @@ def id_lookup(attributes: pa.ChunkedArray | pa.Array, name: str) -> pa.Array:
     ids = map_lookup(attributes, name)
     is_empty = pc.equal(ids, "")
     return pc.if_else(is_empty, None, ids.cast(pa.string())) if is_empty.true_count else ids
-
-
-def has_user(events: pa.Table) -> Booleans:
-    """Return which events without a flag are of a real unit, and not of a request that has none, as a job's."""
-    own_units = pc.binary_join_element_wise(ANONYMOUS_UNIT_PREFIX, events["user_request_id"].cast(pa.string()), "")
-    return ~np.asarray(pc.equal(events["unit_id"], own_units).fill_null(fill_value=False))
 
 
 def has_unassigned_mark(events: pa.Table | pa.RecordBatch) -> Booleans:

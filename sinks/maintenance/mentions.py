@@ -19,6 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.events import ANONYMOUS_UNIT_PREFIX
+from sinks.formats.anonymous_units import is_anonymous
 from sinks.formats.arrays import Booleans, as_array, map_entries
 
 MIN_SEARCHED_ID_LENGTH: Final = 5
@@ -255,7 +256,7 @@ class MentionEraser:
 
 def is_without_user(row: dict[str, Any]) -> bool:
     """Return whether a row is of a request without a user. Its unit ID only repeats the request's ID."""
-    return (row.get("unit_id") or "").startswith(ANONYMOUS_UNIT_PREFIX) and not row.get("flag_key")
+    return is_anonymous(row.get("unit_id") or "") and not row.get("flag_key")
 
 
 def possible_ids(text: str) -> set[str]:

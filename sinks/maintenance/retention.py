@@ -16,7 +16,8 @@ from contracts.durations import DAY, Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, Horizon, Manifest, ResidueRef, SegmentRef
 from sinks.confirmed_time import read_confirmed_time
-from sinks.formats.arrays import has_user, to_microseconds
+from sinks.formats.anonymous_units import find_anonymous
+from sinks.formats.arrays import to_microseconds
 from sinks.formats.parquet import FileOrigin
 from sinks.formats.positions import POSITION_COLUMNS, OffsetsByLog, is_in_offsets, with_positions
 from sinks.formats.segments import rewrite_state_files
@@ -66,7 +67,7 @@ class _ExpiredRows:
     def add_file(self, storage: Storage, file: FileRef) -> None:
         columns = [*POSITION_COLUMNS, "reason", "flag_key"]
         if file.table == "unit_events":
-            columns += [*_NAME_COLUMNS, "unit_id", "user_request_id"]
+            columns += [*_NAME_COLUMNS, "unit_id"]
         rows = pa.concat_tables(read_table_file(storage, file, columns))
 
         removed = self.facts if file.table == "facts" else self.events
@@ -75,7 +76,7 @@ class _ExpiredRows:
         if file.table in self.flags_by_table:
             self.flags_by_table[file.table].update(rows["flag_key"].unique().to_pylist())
         if file.table == "unit_events":
-            for row in rows.filter(has_user(rows)).group_by(_NAME_COLUMNS).aggregate([]).to_pylist():
+            for row in rows.filter(~find_anonymous(rows["unit_id"])).group_by(_NAME_COLUMNS).aggregate([]).to_pylist():
                 self.event_names.add((row["kind"], row["guardrail"] or row["event"]))
 
 

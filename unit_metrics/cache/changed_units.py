@@ -15,7 +15,8 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from sinks.formats.arrays import Booleans, Integers, expand_ranges, is_run_start
-from unit_metrics.cache.store import ReadoutStore, StoreUnusable, key_of
+from sinks.formats.digests import digest_of
+from unit_metrics.cache.store import ReadoutStore, StoreUnusable
 from unit_metrics.cache.stored_rows import StoredPart
 from unit_metrics.entries.computing import EntryComputer
 from unit_metrics.entries.doubted_ids import find_reused_ids, with_reused_ids
@@ -87,12 +88,12 @@ class ChangedUnits:
         timeless = replace(self.compute, query=without_times(query))
         first_scope, *_ = query.scopes.values()
         start = [span.since for span in first_scope[:1]]  # comparisons with other starts need files of their own
-        task = key_of(self.part.identity, timeless, [*query.scopes], query.recounts, start)
+        task = digest_of([self.part.identity, timeless, [*query.scopes], query.recounts, start])
 
         # The kernel takes 30 ms for any number of units, so the changes of several chunks are computed together.
         pending: list[_Chunk] = []
         for number in units.chunks:
-            pending.append(self._compare(key_of(task, units.chunk_count, number), *units.limits_of(number)))
+            pending.append(self._compare(digest_of([task, units.chunk_count, number]), *units.limits_of(number)))
             is_enough_work = sum(chunk.changed_rows for chunk in pending) >= CALLS_PER_CHUNK
             is_large = sum(len(chunk.digests.units) for chunk in pending) >= MAX_PENDING_UNITS
             if is_enough_work or is_large or number == units.chunks[-1]:

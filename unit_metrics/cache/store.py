@@ -11,23 +11,19 @@ import os
 import pickle
 import shutil
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from collections.abc import Set as AbstractSet
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import fields, is_dataclass
 from functools import partial
-from hashlib import blake2b
 from mmap import ACCESS_READ, PAGESIZE, mmap
 from pathlib import Path
 from tempfile import NamedTemporaryFile, TemporaryDirectory
 from threading import Lock
-from types import NoneType
 from typing import IO, Any, Final
 
 import numpy as np
-from pydantic import BaseModel
 
 from sinks.committing.lineage import newest_manifests
+from sinks.formats.digests import digest_of
 from sinks.storage import open_storage
 from unit_metrics.cache.store_directory import (
     CHECKPOINTS_FILE,
@@ -76,7 +72,7 @@ class ReadoutStore:
 
     def remember[Result](self, inputs: object, compute: Callable[[], Result]) -> Result:
         """Return the stored result of equal `inputs`, or else compute it, and store it if possible."""
-        key = key_of(inputs)
+        key = digest_of(inputs)
         stored: list[Result] | None = self._load(self._folder / key, _copy)
         if stored:
             return stored[0]
@@ -152,7 +148,7 @@ def open_store(location: str, flag: str) -> Iterator[ReadoutStore | None]:
         root = Path(os.environ[STORE_VARIABLE])
         storage = open_storage(location)
         manifests = newest_manifests(storage)
-        folder = root / name_deletions(storage, manifests) / key_of(location, flag)
+        folder = root / name_deletions(storage, manifests) / digest_of([location, flag])
         for directory in (root, folder.parent, folder):
             directory.mkdir(mode=0o700, exist_ok=True)
         with NamedTemporaryFile(delete_on_close=False) as draft:
@@ -175,32 +171,6 @@ def scratch_directory() -> Iterator[Path]:
         directory = TemporaryDirectory(ignore_cleanup_errors=True)
     with directory as name:
         yield Path(name)
-
-
-def key_of(*inputs: object) -> str:
-    """Return a hash of values, including all their fields. Unlike that of a pickle, it is the same in each process."""
-    return blake2b(_describe(inputs).encode(errors="backslashreplace"), digest_size=16).hexdigest()
-
-
-def _describe(value: Any) -> str:  # noqa: ANN401 - any value
-    """Like `repr`, but leave out no field or element, and sort sets."""
-    parts: Iterable[Any]
-    match value:
-        case str() | int() | float() | NoneType():
-            return repr(value)
-        case AbstractSet():
-            return str(sorted(map(_describe, value)))
-        case Mapping():
-            parts = value.items()
-        case list() | tuple() | BaseModel():
-            parts = value
-        case np.ndarray():
-            parts = value.tolist()
-        case _ if is_dataclass(value):
-            parts = (getattr(value, field.name) for field in fields(value))
-        case _:
-            return repr(value)
-    return f"{type(value).__name__}({','.join(map(_describe, parts))})"
 
 
 def _write(path: Path, blocks: Iterable[object]) -> None:

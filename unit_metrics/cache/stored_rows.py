@@ -11,7 +11,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from sinks.formats.arrays import Booleans, Integers, expand_ranges
-from unit_metrics.cache.store import ReadoutStore, StoreUnusable, key_of, scratch_directory
+from sinks.formats.digests import digest_of
+from unit_metrics.cache.store import ReadoutStore, StoreUnusable, scratch_directory
 from unit_metrics.cache.store_directory import ROWS_SUFFIX, size_of
 from unit_metrics.kernel.arrays import hash_rows, is_set
 from unit_metrics.lake.hashing import Hashes, hash_ids
@@ -133,7 +134,7 @@ class StoredPart:
         Rows that the store cannot keep last as long as the block, in scratch space.
         """
         records = reader.records
-        converters = key_of(reader.calls, reader.readings)
+        converters = digest_of([reader.calls, reader.readings])
         part = cls(
             calls=StoredRows(reader.calls.schema, ("unit", "time", "scopes", "request_key", "marks")),
             readings=StoredRows(reader.readings.schema, ("unit", "time")),
@@ -179,7 +180,7 @@ class StoredPart:
 
 
 def _key_of_rows(converters: str, piece: RecordPiece) -> str:
-    return key_of(converters, piece.identity) + ROWS_SUFFIX
+    return digest_of([converters, piece.identity]) + ROWS_SUFFIX
 
 
 def _as_bits(column: pa.Array) -> Integers:

@@ -10,11 +10,11 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY, Instant
-from contracts.events import ANONYMOUS_UNIT_PREFIX
 from contracts.flags import Contract
 from contracts.wire.markers import VERSION_MARKER
+from sinks.formats.anonymous_units import IS_ANONYMOUS_SQL
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
-from unit_metrics.cache.store import key_of
+from sinks.formats.digests import digest_of
 from unit_metrics.experiments.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
 from unit_metrics.experiments.checks import CHECK_COLUMNS, CheckCounts, count_checks, count_flagless_checks
 from unit_metrics.experiments.time_steps import StepCounts
@@ -31,7 +31,7 @@ _FLAGLESS_EVENTS: Final = f"""
         kind, coalesce(guardrail, event), epoch_us(event_time) // {DAY},
         count(*), epoch_us(min(event_time)), epoch_us(max(event_time)), count("values"['{VERSION_MARKER}'])
     FROM unit_events
-    WHERE NOT starts_with(unit_id, '{ANONYMOUS_UNIT_PREFIX}')  -- a request without a user is in no test
+    WHERE NOT {IS_ANONYMOUS_SQL}  -- a request without a user is in no test
     GROUP BY ALL
 """  # noqa: S608 - our own constants
 
@@ -131,7 +131,7 @@ def _survey_part(
 ) -> _PartSurvey:
     flag_key = traffic_query.flag_key
     if records.cache and records.has_pieces:
-        query_key = key_of(traffic_query)
+        query_key = digest_of(traffic_query)
         counts = [
             records.remember((query_key, piece.counted_identity), partial(_count, traffic_query, piece.read_counted))
             for piece in records.pieces()

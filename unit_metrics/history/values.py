@@ -18,11 +18,12 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY, Instant
-from contracts.events import ANONYMOUS_UNIT_PREFIX, UNASSIGNED_EVENT
+from contracts.events import UNASSIGNED_EVENT
 from contracts.flags import Contract, Metric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.unit_options import IMPORTED_HISTORY_ID, IMPORTED_HISTORY_MARK
 from contracts.wire.markers import VERSION_MARKER
+from sinks.formats.anonymous_units import IS_ANONYMOUS_SQL
 from sinks.formats.arrays import is_run_start, map_lookup, to_microseconds
 from sinks.snapshot import known_flag_keys
 from sinks.sql_text import literal, quote_identifier, string_list
@@ -58,7 +59,7 @@ _WITHOUT_FLAG: Final = """
         FROM unit_events
         WHERE "values"[{version}] IS NULL OR epoch_us(record_time) < {until}
     )
-    WHERE coalesce(guardrail, event) IN {names} AND NOT starts_with(unit_id, {anonymous})
+    WHERE coalesce(guardrail, event) IN {names} AND NOT {is_anonymous}
 """
 
 _IMPORTED_IDS: Final = "SELECT DISTINCT event_id FROM unit_events WHERE event IN {imported}"
@@ -158,7 +159,7 @@ class _HistoryTask:
             version=literal(VERSION_MARKER),
             until=self.span.until,
             names=string_list(names),
-            anonymous=literal(ANONYMOUS_UNIT_PREFIX),
+            is_anonymous=IS_ANONYMOUS_SQL,
         )
 
     def _convert(self, rows: pa.RecordBatch, units: UnitSlice) -> Iterator[pa.RecordBatch]:

@@ -16,7 +16,7 @@ by_version AS (
     ANTI JOIN (
         -- Feedback on a request without a user or without an assignment counts for no flag, so it makes no 0 false.
         SELECT event FROM unit_events
-        WHERE kind = 'outcome' AND unit_id IS DISTINCT FROM 'request:' || user_request_id AND NOT source.is_unassigned(attributes)
+        WHERE kind = 'outcome' AND NOT {{ IS_ANONYMOUS }} AND NOT source.is_unassigned(attributes)
         UNION SELECT name FROM source.deleted_names WHERE kind = 'outcome'
     ) USING (event)
     {% endif %}

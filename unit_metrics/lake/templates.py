@@ -9,6 +9,7 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import MAX_TIME
 from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS, UNASSIGNED_ATTRIBUTE
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
+from sinks.formats.anonymous_units import IS_ANONYMOUS_SQL
 from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.duplicates import CONTENT_KEY_SQL, COPY_KEY_SQL, COPY_ORDER_SQL, UNIT_EVENT_ORDER_SQL
@@ -34,6 +35,7 @@ _ENVIRONMENT.globals |= {
     "MIN_TIME_VERSION": MIN_TIME_VERSION,
     "OWN_TIME_MARKERS": OWN_TIME_MARKERS,
     "UNASSIGNED_ATTRIBUTE": UNASSIGNED_ATTRIBUTE,
+    "IS_ANONYMOUS": IS_ANONYMOUS_SQL,
     "UNIT_EVENT_KEY": UNIT_EVENT_KEY,
     "COPY_KEY": COPY_KEY_SQL,
     "COPY_ORDER": COPY_ORDER_SQL,
