@@ -621,6 +621,8 @@ class ObservedRelease:
     signals: Sequence[ObservedSignal] = ()
     """The newest first."""
     acknowledged: Sequence[AcknowledgedQuestion] = ()
+    late_severities: Sequence[str] = ()
+    """The checks whose severity makes their findings, though not yet when the experiment's first calls were read."""
     high_passes: Sequence[str] = ()
     """The checks that seem to pass with high values, if the flag file does not say what makes their findings."""
     chosen_later: Sequence[str] = ()

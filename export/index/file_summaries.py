@@ -19,7 +19,7 @@ from export.rows.request_rules import CallRecords, FirstAnswer, Trait, earliest
 from export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.anonymous_units import find_anonymous
-from sinks.formats.arrays import Booleans, Integers, has_unassigned_mark, is_run_start
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 from sinks.formats.tables import day_of, read_table_file
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import Storage
@@ -113,7 +113,7 @@ class FileReader:
                 versioned[hour].add(event)
             if isinstance(file, FileRef) and file.table == "unit_events":
                 rows = calls.events.rows
-                may_count = calls.events.is_outcome & ~find_anonymous(rows["unit_id"]) & ~has_unassigned_mark(rows)
+                may_count = calls.events.is_outcome & ~find_anonymous(rows["unit_id"])
                 flagless_outcomes.update(rows["event"].filter(may_count).unique().to_pylist())
 
         records = self.hash_events(file, is_open, describe)

@@ -86,7 +86,7 @@ class EventLog:
             subject += " of a run without an assignment"
             readers = [metric for metric in readers if metric.about == "unit"]
             if not readers:
-                return f"{subject}, which counts only as history."
+                return f"{subject}, which counts only if an exposure has its request ID."
         if not readers:
             expected = dict.fromkeys(metric.event for metric in metrics)
             return f"{subject}, read by no metric." + (f" Metrics read {join_names(expected)}." if expected else "")

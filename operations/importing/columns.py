@@ -158,11 +158,12 @@ def filter_rows(sheet: DataSheet, conditions: Sequence[Condition]) -> DataSheet:
 
 
 def _constant_columns(sheet: DataSheet, conditions: Sequence[Condition]) -> set[SheetColumn]:
-    """Return the columns in which their conditions have left only one value, however it is spelt."""
+    """Return the columns in which their conditions have left only one value, in any spelling, and empty cells."""
     columns = set()
     for condition in conditions:
         column = sheet.column(condition.field)
-        if len(sheet.select(f"DISTINCT lower({_read_text(column).value})", "LIMIT 2")) <= 1:
+        value = f"lower({_read_text(column).value})"
+        if len(sheet.select(f"DISTINCT {value}", f"WHERE {value} <> '' LIMIT 2")) <= 1:
             columns.add(column)
     return columns
 

@@ -92,7 +92,7 @@ def _is_held(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> b
     verdict = assessment.verdicts[metric.name]
     if verdict.withheld_by is None or verdict.name in GOOD_VERDICTS or metric.role == "other":
         return False
-    return assessment.observed.phase == "ab" or verdict.withheld_by.is_contradiction
+    return assessment.observed.phase == "ab" or verdict.withheld_by.holds_canary
 
 
 def _may_be_harm(assessment: CandidateAssessment, result: SecondResult) -> bool:

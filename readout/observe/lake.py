@@ -9,7 +9,7 @@ from contracts.flags import Contract
 from contracts.times import to_microseconds
 from readout.observe.comparison import add_comparison, add_unit_counts, select_population
 from readout.observe.metadata import FlagMetadata
-from readout.observe.metrics.findings import find_high_passes
+from readout.observe.metrics.findings import find_high_passes, find_late_severities
 from readout.observe.present import add_present
 from readout.observe.refresh import ObservedComparison
 from readout.observe.release import timeline
@@ -121,6 +121,7 @@ def _observe_experiment(
         phase=experiment.phase_at(now_us),
         signals=[*observe_signals(reader, experiment, metadata, now_us)],
         acknowledged=observe_answers(experiment, metadata),
+        late_severities=find_late_severities(experiment),
         high_passes=find_high_passes(experiment),
         is_superseded=experiment.span.until != ALL_TIME.until,
         experiments=[*timeline.list_experiments(experiment, reader.flag.snapshot.time_limits[1])],

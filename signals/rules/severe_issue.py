@@ -74,14 +74,17 @@ WITH flagged AS (  -- also the events after the fact window of their unit
     FROM flagged WHERE kind = 'exposure' AND unit_id = report.unit_id
       AND (NOT source.is_unassigned(report.attributes) OR user_request_id = report.user_request_id)
   ) AS variations, greatest(event_time, record_time) AS reported_at,
-  EXISTS (  -- whether their unit had a candidate, and no request has their ID
+  if(source.is_unassigned(report.attributes), EXISTS (  -- whether they share a trace with a candidate
+    FROM flagged WHERE kind = 'exposure' AND unit_id = report.unit_id AND list_contains({candidates}, variation)
+      AND trace_id = report.trace_id
+  ), EXISTS (  -- whether their unit had a candidate, and no request has their ID
     FROM flagged WHERE kind = 'exposure' AND unit_id = report.unit_id AND list_contains({candidates}, variation)
       AND event_time BETWEEN '{release_start}' AND report.event_time + INTERVAL {earliness} SECOND
   ) AND NOT EXISTS (
     FROM (FROM all_events UNION ALL BY NAME FROM unit_events)
     WHERE (kind = 'exposure' OR event = '{unassigned}')
       AND unit_id = report.unit_id AND user_request_id = report.user_request_id
-  ) AND NOT source.is_unassigned(report.attributes) AS is_unmatched
+  )) AS is_unmatched
   FROM unit_events AS report WHERE kind = 'guardrail'
 ), checks AS (
   SELECT *, abs(map_values(values)[1]) AS size, variations IS NULL AND is_unmatched AS has_unknown_request
@@ -241,7 +244,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         if signal.variation:
             return f"{signal.variation} had {finding}"
         if _UNKNOWN_REQUESTS in signal.evidence.numbers:
-            return f"{finding} has a userRequestId that no request has, and its unit had a candidate"
+            return f"{finding} has a userRequestId that no exposure has, and its unit had a candidate"
         return f"{finding} is about a unit that had several variations"
 
     def _name_finding(self, issue: str) -> str:

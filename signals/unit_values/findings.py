@@ -4,6 +4,7 @@ A finding without a flag belongs to the request that it names or is dated in, or
 the release. A finding that names a request never belongs to an exposure that names another request. But if no request
 has that ID, it may be a provider's ID of any answer: the finding then has no variation, if its unit had a candidate.
 The finding of a run without an assignment belongs only to an exposure with its request's ID, as when a judge has a run.
+If it only shares a trace with a candidate's exposure, it has no variation either: a trace may span several requests.
 """
 
 from dataclasses import dataclass, field, replace
@@ -22,7 +23,7 @@ from signals.unit_values.observing import observe_rows
 from sinks.formats.arrays import Booleans, Integers, has_unassigned_mark
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.event_rows import ANY_VARIATION
-from unit_metrics.kernel.outside_events import UNASSIGNED
+from unit_metrics.kernel.outside_events import event_codes, is_marked
 
 DURING_REQUEST: Final = MINUTE
 """A finding that is dated so soon after an exposure is about that request: a live check, or a review with its time."""
@@ -72,7 +73,7 @@ class FindingArrays(EventArrays):
         rows = cls(**vars(observe_rows(contract, events)), request=request, trace=trace)
         rows.is_confirmed = is_set(events["confirmed"])
         if "variation" not in events.column_names:
-            rows.request_code[has_unassigned_mark(events)] = UNASSIGNED
+            rows.request_code = event_codes(request, trace, has_unassigned_mark(events))
         if "partition" in events.column_names:
             rows.partition = events["partition"].to_numpy().astype(np.int64)
         return rows
@@ -137,6 +138,8 @@ def attribute_findings(contract: Contract, findings: FindingArrays, observations
     elsewhere = observations.at(observations.label == CheckResult.OTHER_REQUEST)
     is_elsewhere = np.isin(findings.unit_requests, elsewhere.unit_requests)
 
+    has_mark = is_marked(findings.request_code)
+
     variation = findings.variation.copy()
     has_unknown_request = np.zeros(len(findings), bool)
     for row in flagless[np.isin(findings.subject[flagless], exposures.unit)]:
@@ -151,11 +154,11 @@ def attribute_findings(contract: Contract, findings: FindingArrays, observations
             ~is_other_request & is_earlier & (times >= findings.rank[row] - DURING_REQUEST),
             ~is_other_request & is_in_release,
         )
-        is_marked = findings.request_code[row] == UNASSIGNED
-        if (best := next(filter(np.any, matches[:1] if is_marked else matches), None)) is not None:
+        may_be_about = matches[1] if has_mark[row] else is_in_release & ~is_elsewhere[row]
+        if (best := next(filter(np.any, matches[:1] if has_mark[row] else matches), None)) is not None:
             first, *others = np.unique(exposures.variation[of_unit][best])
             variation[row] = len(contract.variations) if others else first
-        elif not (is_marked or is_elsewhere[row]) and (is_in_release & is_candidate[of_unit]).any():
+        elif (may_be_about & is_candidate[of_unit]).any():
             variation[row] = len(contract.variations)
             has_unknown_request[row] = True
     return replace(findings, variation=variation, has_unknown_request=has_unknown_request).at(

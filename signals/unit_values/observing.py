@@ -50,7 +50,7 @@ from sinks.formats.arrays import (
     to_microseconds,
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set
-from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, read_checksums
+from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, named_requests, read_checksums
 from unit_metrics.kernel.corrections import has_own_time, hash_subjects, read_marker
 from unit_metrics.kernel.duplicates import COPY_COLUMNS, hash_copies, rank_versions, read_positions
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
@@ -59,7 +59,6 @@ from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, trunc
 from unit_metrics.kernel.outside_events import (
     checks_requests,
     read_request_codes,
-    read_request_keys,
     request_codes,
     trace_codes,
 )
@@ -72,7 +71,7 @@ BASIC_COLUMNS: Final = frozenset({"kind", "event_time", "unit_id", "variation"})
 
 def required_columns(metric: Metric | RatioMetric) -> set[str]:
     """Return the columns that a metric needs from events with a flag, in addition to `BASIC_COLUMNS`."""
-    columns = {"segments", "assignment_unit", "values", *COPY_COLUMNS}
+    columns = {"segments", "assignment_unit", "values", "user_request_id", *COPY_COLUMNS}
     for part in metric.parts:
         if part.where or part.unit:
             columns.add("attributes")
@@ -85,7 +84,7 @@ def required_columns(metric: Metric | RatioMetric) -> set[str]:
         if part.needs_requests:
             columns |= ATTEMPT_COLUMNS
         if checks_requests(part):
-            columns |= {"user_request_id", "trace_id"}
+            columns.add("trace_id")
     return columns
 
 
@@ -166,8 +165,8 @@ def _observe_exposures(
         rows.unit = truncate_unit_hashes(hash_texts(owners))
     if any(part.table and part.table.traces_of for part in metric.parts):
         rows.key = hash_texts(events["trace_id"])
+    rows.request_code = request_codes(named_requests(hash_texts(events["user_request_id"])))
     if any(map(checks_requests, metric.parts)):
-        rows.request_code = request_codes(read_request_keys(events))
         rows.rank[:] = trace_codes(hash_texts(events["trace_id"]))
     if any(part.needs_requests for part in metric.parts):
         rows = observe_attempts(rows, events)

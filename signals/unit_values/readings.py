@@ -17,7 +17,7 @@ from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, list_ranges, un
 from unit_metrics.kernel.corrections import Versions
 from unit_metrics.kernel.duplicates import Copies
 from unit_metrics.kernel.event_rows import ANY_VARIATION
-from unit_metrics.kernel.outside_events import UNASSIGNED, checks_requests, find_outside, inherit_codes
+from unit_metrics.kernel.outside_events import checks_requests, find_left_out, inherit_codes, is_marked
 from unit_metrics.tasks.distribution import WeightedDistribution
 
 _BY_UNIT: Final = ("total", "size", "start", "stop", "latest")
@@ -171,10 +171,10 @@ def ignore_outside(metric: Metric, readings: EventArrays, events: EventArrays) -
     if metric.about == "unit" or not readings.request_code.any():
         return readings
     codes = inherit_codes(readings.request_code, readings.subject, readings.version)
-    is_left_out = codes == UNASSIGNED
-    if checks_requests(metric):
-        exposures = events.at(events.is_exposure)
-        is_left_out = find_outside(readings.unit, codes, exposures.unit, exposures.request_code, exposures.rank)
+    if not (checks_requests(metric) or is_marked(codes).any()):
+        return readings
+    exposures = events.at(events.is_exposure)
+    is_left_out = find_left_out(metric, readings.unit, codes, exposures.unit, exposures.request_code, exposures.rank)
     return replace(readings, value=np.where(is_left_out, IGNORED, readings.value))
 
 

@@ -32,6 +32,9 @@ STORIES = {  # the fields of each payment, and the sums in the order of `ABOUT`
     "another request of the flag's trace": ([OTHER | {"traceId": "traced"}], (1, 0, 1)),
     "another user's request": ([{"userRequestId": "of control"}], (1, 0, 1)),
     "marked": ([OTHER | MARK], (0, 0, 1)),
+    "marked in the flag's trace": ([MARK | {"traceId": "traced"}], (0, 0, 1)),
+    "marked by a judge's run": ([OWN | MARK], (1, 1, 1)),
+    "judged, and corrected by the user's ID": ([OWN | MARK, CORRECTED], (10, 10, 10)),
     "marked and hedged": ([MARK], (0, 0, 1)),
     "marked beside a flag": ([OWN | {"flagKey": "route", "variation": "candidate"}, MARK | {"amount": 4}], (1, 1, 5)),
     "corrected by its run": ([OTHER | MARK, OTHER | MARK | CORRECTED], (0, 0, 10)),
@@ -99,19 +102,19 @@ def test_rules_and_their_queries(play):
         assert dict(by_user) == expected(detector.name)
 
 
-def test_marked_feedback_leaves_the_zeros_of_facts(tmp_path):
+def test_facts_claim_no_zero_that_marked_feedback_may_contradict(tmp_path):
     metrics = {name: SOURCES["payments"] | ABOUT[name] for name in ("undeclared", "of_unit")}
     play = Play(tmp_path / "lake", metrics=metrics, primaryMetric="undeclared", guardrailMetrics=[])
-    play.expose(0, "ada", "candidate")
-    play.send("outcomes", MINUTE, "ada", None, event="paid", amount=1, **MARK)
+    play.expose(0, "ada", "candidate", **OWN)
+    play.send("outcomes", MINUTE, "ada", None, event="paid", amount=1, **OWN, **MARK)
     play.expose(1, "bob", "control")
     play.work()
     (exported := Exported(play, tmp_path / "tables")).run()
     query = "SELECT metrics FROM facts WHERE unit_id = 'ada'"
-    assert play.ask(query) == exported.ask(query) == [({"undeclared": 0},)]
+    assert play.ask(query) == exported.ask(query) == [({},)]
 
 
-@pytest.mark.parametrize("user", ["another trace", "the flag's trace", "marked, and corrected by the user's ID"])
+@pytest.mark.parametrize("user", ["another trace", "marked by a judge's run", "marked, and corrected by the user's ID"])
 def test_the_units_page(play, user):
     [under_flag] = read_unit_path(play.root, user).flags
     sums = {name: expected(name)[user] for name in ABOUT}

@@ -1,8 +1,13 @@
 """The safety proof compares severe findings, with or without a rule or a flag."""
 
+from dataclasses import replace
+
 import pytest
 
-from tests.support.readout.releases import MINUTE, Play, said, split, status
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.observed import ObservedSignal
+from tests.support.readout.releases import MINUTE, Play, at, said, split, status
 from tests.support.readout.scenarios import better
 
 pytestmark = pytest.mark.slow
@@ -180,3 +185,15 @@ def test_an_answer_about_a_judge_also_applies_to_its_earlier_events(tmp_path, fa
     play.traffic(play.now, play.now + 0.01, 4)
     result = play.read()
     assert (result.proposal, [question.text for question in result.questions]) == (proposal, questions)
+
+
+@pytest.mark.nightly
+def test_a_dismissed_signal_of_another_check_accepts_no_earlier_findings(tmp_path):
+    play = judged(tmp_path, 1)
+    play.edit(findings={"unsafe_answer": "severity"})
+    play.traffic(play.now, play.now + 0.01, 4)
+    play.work(close=True)
+    observed = observe(tmp_path, "route", at(play.now))
+    dismissed = ObservedSignal("id", at(1), "candidate", "severe", "pii", is_severe_issue=True, is_acknowledged=True)
+    result = readout(replace(observed, signals=[dismissed]))
+    assert [question.text for question in result.questions] == ["Do you accept these findings?"]

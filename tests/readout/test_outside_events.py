@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
-from tests.support.readout.releases import MINUTE, Play, metric, row, said
+from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row, said
 from tests.support.readout.scenarios import better, guarded
 from unit_metrics.entries.computing import EntryComputer
 
@@ -56,6 +56,20 @@ def test_harm_under_one_reading_holds_a_winner_until_the_metric_has_either_answe
 def test_a_healthy_winner_is_not_asked(tmp_path, serve):
     result = serve(tmp_path, loss=0).read()
     assert (result.proposal, [*result.questions]) == ("expand", []), said(result)
+
+
+@pytest.mark.parametrize(("state", "margin", "healthy"), [("canary", 0.05, "start_test"), ("ab", 0.001, "continue")])
+@pytest.mark.parametrize("loss", [0, 0.3])
+def test_harm_under_one_reading_is_asked_about_without_a_good_verdict(tmp_path, state, margin, healthy, loss):
+    metrics = {"solved": SOLVED, "cancelled": CANCELLED | {"margin": margin}}
+    play = Play(tmp_path, states=[(state, 0)], metrics=metrics, guardrailMetrics=["cancelled"])
+    for day, unit, variation, rate in better(play):
+        play.call(day, unit, variation, rate)
+        if (draw := play.rng.random()) < 0.1 + loss * (variation == "candidate"):
+            play.send("outcomes", day + MINUTE, unit, None, event="cancelled", **MARK if draw > 0.1 else {})
+    result = play.read()
+    expected = ("continue", [QUESTION]) if loss else (healthy, [])
+    assert (result.next_step, [question.text for question in result.questions]) == expected, said(result)
 
 
 def test_a_metric_with_only_marked_events_says_how_to_count_them(tmp_path):

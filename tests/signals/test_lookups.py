@@ -41,7 +41,8 @@ MARK = {"attributes": {UNASSIGNED_ATTRIBUTE: "true"}}
         ([(20, "control")], {"userRequestId": "unknown"}, []),
         ([(30, "candidate"), (1, "control")], {"userRequestId": "unknown"}, []),  # before the release
         ([(1, "candidate")], MARK, []),
-        ([(1, "candidate")], MARK | {"userRequestId": "unknown", "traceId": "trace 1"}, []),
+        ([(1, "candidate")], MARK | {"userRequestId": "unknown", "traceId": "trace 1"}, [None]),  # or another turn
+        ([(1, "control")], MARK | {"userRequestId": "unknown", "traceId": "trace 1"}, []),
         ([(1, "candidate")], MARK | {"userRequestId": "request 1"}, ["candidate"]),  # a judge with a run of its own
         ([], {}, []),
         ([(1, "candidate")], {"value": False}, []),
@@ -67,7 +68,7 @@ def test_a_finding_without_a_flag_belongs_to_its_request_or_its_units_only_varia
             assert (signal.severity, signal.summary) == ("severe", f"{signal.variation} had a confirmed severe finding")
         else:
             assert signal.severity == "warning"
-            assert ("that no request has" if finding else "a unit that had several variations") in signal.summary
+            assert ("that no exposure has" if finding else "a unit that had several variations") in signal.summary
         assert [report["unit_id"] for report in explain_signal(tmp_path, signal)["incidents"]["first"]] == ["ada"]
 
     [detector] = detectors_of(play.contract())
@@ -75,7 +76,9 @@ def test_a_finding_without_a_flag_belongs_to_its_request_or_its_units_only_varia
     assert [signal.get("variation") for signal in backtest_rule(detector, past)["fired"]] == variations
     if "attributes" in finding:
         signals = (detector.signal(name, *[to_microseconds(at(1))] * 2, {}) for name in ("candidate", None))
-        assert [len(play.ask(detector.query(signal))) for signal in signals] == [len(variations), 0]
+        assert [len(play.ask(detector.query(signal))) for signal in signals] == [
+            variations.count(name) for name in ("candidate", None)
+        ]
 
 
 @pytest.mark.parametrize("is_closed", [False, True], ids=["open", "closed"])

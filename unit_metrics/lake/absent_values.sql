@@ -14,9 +14,9 @@ by_version AS (
     FROM declared
     {% if finds_unjoined %}
     ANTI JOIN (
-        -- Feedback on a request without a user or without an assignment counts for no flag, so it makes no 0 false.
+        -- Feedback on a request without a user is of no unit, so it makes no 0 false.
         SELECT event FROM unit_events
-        WHERE kind = 'outcome' AND NOT {{ IS_ANONYMOUS }} AND NOT source.is_unassigned(attributes)
+        WHERE kind = 'outcome' AND NOT {{ IS_ANONYMOUS }}
         UNION SELECT name FROM source.deleted_names WHERE kind = 'outcome'
     ) USING (event)
     {% endif %}

@@ -67,7 +67,7 @@ SELECT * EXCLUDE (
     first_used_at, is_relayed, highest_code
 ) REPLACE (
     original.copy AS copy,
-    if(version >= 0 AND NOT has_own_time AND (request_code IS NULL OR highest_code = 'unassigned'), highest_code, request_code) AS request_code,
+    if(version >= 0 AND NOT has_own_time AND (request_code IS NULL OR highest_code LIKE 'unassigned %'), highest_code, request_code) AS request_code,
     if(is_correction OR is_original AND flag IS NULL AND version >= 0, original.start, event_time) AS event_time
 ), if(is_correction AND NOT is_relayed, nullif(original.start, first_used_at), NULL)
 FROM with_original

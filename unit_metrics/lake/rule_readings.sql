@@ -12,13 +12,17 @@ readers use kernel/event_readings.py, and `make lint` checks that. metrics.py de
 
 {# Whether an event counts for a metric of a flag, given its `request_code`. kernel/outside_events.py has the rule. #}
 {% macro counts_for_flag(column, flag_key) -%}
-{% if column.checks_requests %}
-(request_code IS NULL OR (unit_id, request_code) IN (
-    SELECT (unit_id, unnest(list_filter(['request ' || user_request_id, 'trace ' || trace_id], lambda code: code IS NOT NULL)))
-    FROM source.records WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure'
-))
+{% if column.metric.about == "unit" %}
+true
 {%- else %}
-{{ "true" if column.metric.about == "unit" else "request_code IS DISTINCT FROM 'unassigned'" }}
+({{ "request_code IS NULL" if column.checks_requests else "request_code LIKE 'unassigned %' IS NOT TRUE" }}
+{%- if not column.metric.unit %} OR (unit_id, request_code) IN (
+    SELECT (unit_id, unnest(list_filter(
+        ['request ' || user_request_id, 'unassigned ' || user_request_id, 'trace ' || trace_id], lambda code: code IS NOT NULL
+    )))
+    FROM source.records WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure'
+)
+{%- endif %})
 {%- endif %}
 {%- endmacro %}
 

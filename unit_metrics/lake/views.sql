@@ -57,9 +57,9 @@ entries[list_position(list_transform(entries, lambda entry: entry.key), name)].v
 -- Whether an event without a flag is the feedback of a run without an assignment.
 CREATE MACRO source.is_unassigned(attributes) AS attributes[{{ UNASSIGNED_ATTRIBUTE | literal }}] IS NOT NULL;
 
--- The request code of such an event, as a text; see kernel/outside_events.py. `unassigned` is the highest text.
+-- The request code of such an event, as a text; see kernel/outside_events.py. Marked codes are the highest.
 CREATE MACRO source.request_code(attributes, request_id, trace_id) AS
-if(source.is_unassigned(attributes), 'unassigned', coalesce('request ' || request_id, 'trace ' || trace_id));
+if(source.is_unassigned(attributes), concat('unassigned ', request_id), coalesce('request ' || request_id, 'trace ' || trace_id));
 
 {% include "lake/corrections.sql" %}
 

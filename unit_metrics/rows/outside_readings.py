@@ -1,7 +1,7 @@
 """Removes the values of events outside the flag from readings. `kernel.outside_events` has the rule."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Final
 
@@ -13,7 +13,7 @@ from contracts.flag_files.fields import EventSubject
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import is_set
 from unit_metrics.kernel.calls import Codes
-from unit_metrics.kernel.outside_events import UNASSIGNED, checks_requests, find_outside, request_codes, trace_codes
+from unit_metrics.kernel.outside_events import find_left_out, request_codes, trace_codes
 from unit_metrics.lake.metrics import MetricColumn
 
 REQUEST_CODE: Final = "request_code"
@@ -31,6 +31,7 @@ class OutsideReadings:
     calls: pa.Table
     columns: Sequence[MetricColumn]
     """The metrics that read events without a flag. Only if there are any, the rows have a `REQUEST_CODE`."""
+    _left_out: dict[tuple[EventSubject | None, str | None], Booleans] = field(default_factory=dict, init=False)
 
     def counted(self, presumed: EventSubject | None = None) -> pa.Table:
         """Return the rows with only the values that count. `presumed` is for the metrics without an `about`."""
@@ -59,19 +60,16 @@ class OutsideReadings:
 
     def _find_left_out(self, column: MetricColumn, presumed: EventSubject | None) -> Booleans:
         metric = replace(column.metric, about=column.metric.about or presumed)
-        if checks_requests(metric):
-            return self._is_outside
-        return np.asarray((self._codes == UNASSIGNED) & (metric.about != "unit"))
+        rule = metric.about, metric.unit
+        if rule not in self._left_out:
+            codes = self.rows[REQUEST_CODE].to_numpy()
+            exposed = self._exposed_codes if codes.any() else ()
+            self._left_out[rule] = find_left_out(metric, _units(self.rows), codes, _units(self.calls), *exposed)
+        return self._left_out[rule]
 
     @cached_property
-    def _codes(self) -> Codes:
-        return np.asarray(self.rows[REQUEST_CODE].to_numpy())
-
-    @cached_property
-    def _is_outside(self) -> Booleans:
-        by_id = request_codes(self.calls["request_key"].to_numpy())
-        by_trace = trace_codes(self.calls["trace"].to_numpy())
-        return find_outside(_units(self.rows), self._codes, _units(self.calls), by_id, by_trace)
+    def _exposed_codes(self) -> tuple[Codes, Codes]:
+        return request_codes(self.calls["request_key"].to_numpy()), trace_codes(self.calls["trace"].to_numpy())
 
 
 def _units(rows: pa.Table) -> Integers:

@@ -17,11 +17,11 @@ from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.bills import BillRule, bill_names
 from unit_metrics.kernel.call_outcomes import OUTCOME_COLUMNS, outcome_preferences, read_outcome_columns
-from unit_metrics.kernel.calls import Codes, request_keys
+from unit_metrics.kernel.calls import Codes
 from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import rank_versions, read_positions
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
-from unit_metrics.kernel.outside_events import UNASSIGNED, inherit_codes, request_codes
+from unit_metrics.kernel.outside_events import event_codes, inherit_codes
 from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.hashing import hash_ids
@@ -260,8 +260,7 @@ def _apply_corrections(readings: pa.Table, corrected: Corrected) -> pa.Table:
 def _read_request_codes(rows: pa.RecordBatch) -> Codes:
     """Return the request codes of events without a flag, with the hashes that the calls of a readout have."""
     request_ids, traces = (hash_ids(rows[name]).view(np.int64) for name in ("user_request_id", "trace_id"))
-    codes = request_codes(request_keys(request_ids, traces))
-    return np.where(is_set(rows["is_unassigned"]), np.int32(UNASSIGNED), codes)
+    return event_codes(request_ids, traces, is_set(rows["is_unassigned"]))
 
 
 def _checksums(events: pa.RecordBatch) -> pa.Array:

@@ -49,7 +49,7 @@ class EpochTask:
         chunk_count = call_count // CALLS_PER_CHUNK + 1
         chunk_bytes = sum(estimate_bytes(schema, call_count // chunk_count + 1) for schema in schemas)
         passes = ChunkPasses(*schemas, partial(self._read_rows, records), self._compute_entries)
-        return pa.concat_tables(passes.run(UnitSlice(0, 1, None, chunk_count, range(chunk_count)), chunk_bytes))
+        return pa.concat_tables(passes.run(UnitSlice(0, 1, (), chunk_count, range(chunk_count)), chunk_bytes))
 
     def measure_owners(self, entries: pa.Table, converter: ReadingConverter, records: LakeRecords) -> pa.Table:
         """Add the metrics of customers or similar units to all entries. Only a customer's first entry has values."""

@@ -1,7 +1,7 @@
 """Objects to results that rest on IDs which the data contradicts. It is part of `data_quality`.
 
-Their recount is a second reading. But a contradiction is more than a guess, so it may also pause a candidate, and hold
-a canary.
+Their recount is a second reading. But a contradiction is more than a guess, so it may also pause a candidate. Like any
+reading that `holds_canary`, it counts before there is a good verdict to withhold.
 """
 
 from collections.abc import Iterator
@@ -62,8 +62,8 @@ def _recounts(
 def _hidden_harm(
     assessment: CandidateAssessment, metric: Metric | RatioMetric, stats: MetricStats, criteria: ComparisonCriteria
 ) -> list[SecondResult]:
-    """Return the recounts that look worse although the figures do not, by the standard that holds a canary."""
-    recounts = _recounts(assessment, metric, stats, criteria)
-    if not recounts or looks_worse(compare(stats.overall, metric, _LENIENT), metric):
+    """Return the readings that look worse although the figures do not, by the standard that holds a canary."""
+    readings = [reading for reading in assessment.second_readings(metric, stats) if reading.holds_canary]
+    if not readings or looks_worse(compare(stats.overall, metric, _LENIENT), metric):
         return []
-    return [each for each in recounts if looks_worse(compare(each.reading.pair, metric, _LENIENT), metric)]
+    return [each.judge(criteria) for each in readings if looks_worse(compare(each.pair, metric, _LENIENT), metric)]

@@ -52,9 +52,6 @@ def ask_about_high_passes(assessment: CandidateAssessment) -> Iterator[ReleaseOb
 def ask_about_earlier_findings(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     """Ask about findings that no rule has seen, because `findings: {CHECK: severity}` was declared after them."""
     contract, name = assessment.contract, assessment.names.candidate
-    if any(signal.is_severe_issue and signal.variation == name for signal in assessment.observed.signals):
-        return
-
     of_one_check = (findings for findings in assessment.stats.findings if len(findings.guardrails) == 1)
     missed = {findings.guardrails[0]: findings for findings in of_one_check if _would_fire(contract, findings)}
     for guardrail, findings in missed.items():
@@ -64,11 +61,11 @@ def ask_about_earlier_findings(assessment: CandidateAssessment) -> Iterator[Rele
             no=f"stop {name}, and change its route",
             condition="by their severity",
             rule="findings",
-            seen=f"No rollback rule has fired for earlier events of {guardrail}.",
+            seen=f"Rollback rules did not count the earlier low values of {guardrail}.",
             subjects=(f"{name} has findings of {guardrail}",),
         )
-        is_declared = contract.flag.findings.get(guardrail) == "severity"
-        if is_declared and not assessment.comparison_context.is_acknowledged(question):
+        is_late = guardrail in assessment.observed.late_severities
+        if is_late and not assessment.comparison_context.is_acknowledged(question):
             yield objection_of(question, f"they are findings: {_count_units(assessment, findings)}")
 
 

@@ -22,6 +22,7 @@ class OutsideEvents(SecondReading):
     """
 
     cause = "outside"
+    holds_canary = True
 
     about: EventSubject
 

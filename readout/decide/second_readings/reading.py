@@ -19,7 +19,9 @@ class SecondReading(ABC):
     cause: ClassVar[str]
     """The cause of a verdict that this reading withholds, and the key of its samples in `MetricStats`."""
     is_contradiction: ClassVar[bool] = False
-    """Whether the data contradicts the stated rule. The reading may then pause a candidate, and hold a canary."""
+    """Whether the data contradicts the stated rule. The reading may then pause a candidate."""
+    holds_canary: ClassVar[bool] = False
+    """Whether the stated rule may hide plain harm. If the reading looks worse, that counts without any good verdict."""
     has_missing_values: ClassVar[bool] = False
     """Whether the reading is the best case for missing values. Harm must then show in it too."""
     has_fewer_units: ClassVar[bool] = False

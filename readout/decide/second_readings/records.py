@@ -24,6 +24,7 @@ class Recount(SecondReading):
 
     cause = "doubted_ids"
     is_contradiction = True
+    holds_canary = True
 
     doubted: DoubtedIds
 

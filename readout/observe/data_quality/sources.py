@@ -32,7 +32,7 @@ _EVENTS: Final = """
     UNION ALL
     SELECT unit_id, event_time, {in_map} IS NOT NULL
     FROM source.current_unit_events
-    WHERE kind = 'outcome' AND event = $event AND ($with_unassigned OR request_code IS DISTINCT FROM 'unassigned')
+    WHERE kind = 'outcome' AND event = $event AND ($with_unassigned OR request_code LIKE 'unassigned %' IS NOT TRUE)
 """
 
 _SUMMARY: Final = """

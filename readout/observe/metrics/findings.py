@@ -38,6 +38,13 @@ def sample_low_values(cohort: Cohort) -> Iterator[SevereFindings]:
             yield SevereFindings([name], is_confirmed, *_sample_marks(cohort, "low_values", mask))
 
 
+def find_late_severities(experiment: FlagExperiment) -> list[str]:
+    """Return `ObservedRelease.late_severities`."""
+    used = [version.contract.flag.findings for version in experiment.experiment_versions if version.used]
+    declared = (name for name, decides in experiment.contract.flag.findings.items() if decides == "severity")
+    return [name for name in declared if any(findings.get(name) != "severity" for findings in used)]
+
+
 def find_high_passes(experiment: FlagExperiment) -> list[str]:
     """Return the checks that have high passes, if the flag file does not say what makes their findings."""
     declared = experiment.contract.flag.findings

@@ -4,11 +4,11 @@ WITH with_flag AS (
 ),
 counted AS (
     -- A row is the copy of an event that counts, with the time at which it counts.
-    SELECT generation, topic, "offset", event_time AS counted_at, request_code
+    SELECT generation, topic, "offset", event_time AS counted_at
     FROM source.corrected('with_flag', flag_key, "values", max_gap := source.longest_window(flag_key, event))
     QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, copy, reused_at ORDER BY $copy_order)
     UNION ALL
-    SELECT generation, topic, "offset", event_time, request_code
+    SELECT generation, topic, "offset", event_time
     FROM source.current_unit_events
     WHERE unit_id = $unit
     QUALIFY 1 = row_number() OVER (PARTITION BY copy, reused_at ORDER BY $unit_event_order)
@@ -54,7 +54,7 @@ judged AS (
     SELECT
         unit_records.* REPLACE (coalesce(counted_at, time) AS time),
         if(counted_at <> time, time, NULL) AS own_time,
-        counted_at IS NOT NULL AS is_counted, request_code
+        counted_at IS NOT NULL AS is_counted
     FROM unit_records LEFT JOIN counted USING (generation, topic, "offset")
 )
 SELECT judged.* REPLACE (coalesce(judged.kind, topics.kind) AS kind)

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -31,9 +31,6 @@ from unit_metrics.tasks.reader import SnapshotReader
 
 Row = Mapping[str, Any]
 
-_UNASSIGNED: Final = "unassigned"
-"""The `request_code` of the feedback of a run without an assignment."""
-
 
 class UnitRows(NamedTuple):
     """The records and windows of a unit under one flag."""
@@ -58,7 +55,7 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, experiment: Fl
         return not_counted
 
     events_since = to_datetime(entry.population.horizon.events_since)
-    without_flag = [row for row in rows if row["fate"] == "by_unit" and row["request_code"] != _UNASSIGNED]
+    without_flag = [row for row in rows if row["fate"] == "by_unit"]
     has_outcome_without_flag = any(row["kind"] == "outcome" for row in without_flag)
     has_outcome = entry.has("answered") or has_outcome_without_flag
     is_open = entry.entered_at + _duration(experiment.contract.window.minimum) > entry.known_until
@@ -166,7 +163,9 @@ def _source_records(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> li
         adds_to_value &= readings.value != 0
     values, positions = readings.value[adds_to_value], readings.position[adds_to_value]
     if (picks := traits.reduction.picks) and len(values):
-        positions = positions[[{"first": 0, "last": -1, "min": values.argmin(), "max": values.argmax()}[picks]]]
+        positions = positions[
+            [{"first": 0, "last": -1, "min": int(values.argmin()), "max": int(values.argmax())}[picks]]
+        ]
 
     of_kind = [row for row in rows if row["kind"] == metric.reads]
     counted = {*positions.tolist()}

@@ -97,10 +97,11 @@ def test_the_printed_code_gives_every_metric_a_value(contract, monkeypatch):
     ]
 
 
-def test_the_feedback_of_a_run_without_an_assignment_is_read_by_no_metric(contract):
+def test_the_feedback_of_a_run_without_an_assignment_says_when_it_counts(contract):
     event = {"event": "task_done", "unitId": "u", "solved": True, "attributes": {"evidence.unassigned": "true"}}
+    counts = "counts only if an exposure has its request ID"
     assert describe(contract, "outcome", json.dumps(event).encode()) == [
-        "Without a flag: outcome task_done of a run without an assignment, which counts only as history."
+        f"Without a flag: outcome task_done of a run without an assignment, which {counts}."
     ]
 
 

@@ -45,6 +45,11 @@ def test_a_column_with_one_value_left_is_no_metric_and_yields_its_role(user):
     assert [*plan.tables[0].layout.numbers] == ["solved"]
 
 
+def test_empty_cells_are_no_second_value(user):
+    plan = planned(user, ["refunded!=1"], refunded=lambda n, _: (0, 1, "")[n % 3])
+    assert [*plan.tables[0].layout.numbers] == ["solved"]
+
+
 def test_several_chosen_experiments_are_not_asked_about_again(user):
     plan = planned(user, ["experiment=a", "experiment=b"], experiment=lambda n, _: "abc"[n % 3])
     assert roles(plan)["unit"] == "ticket"
