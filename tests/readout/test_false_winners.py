@@ -87,7 +87,7 @@ def test_an_outage_of_control_excuses_no_harm_of_the_candidate(tmp_path, price):
         play.call(day, unit, variation, 0.6 + 0.2 * is_candidate, cost, ran={"failed": fails})
     result = play.read()
     assert (row(result, "cost").verdict, result.proposal) == ("worse", "pause"), said(result)
-    assert "mark that time as offline" in said(result)
+    assert "{state: offline, from:" in said(result)
 
 
 @pytest.mark.parametrize(("amount", "verdict", "proposal"), [(1, "worse", "pause"), (10, "as_good", "expand")])

@@ -129,7 +129,10 @@ def _explain_next_step(readout: BaseReadout) -> str:
             return " ".join(reasons(readout))  # a warning, and that it is outdated
         return signal_note + OUTDATED
     if readout.imported and readout.imported.open_questions:
-        return " ".join(readout.imported.open_questions)
+        proofs = readout.proofs if isinstance(readout, FullReadout) else ()
+        # Missing rows may be what has raised a question.
+        problems = {proof.text: None for proof in proofs if proof.name == "evidence" and proof.blocks}
+        return " ".join([*readout.imported.open_questions, *problems])
     if isinstance(readout, FullReadout):
         return " ".join([*reasons(readout), *closing_remarks(readout)])
     return signal_note + (readout.why_no_comparison or "")
