@@ -9,6 +9,7 @@ from tests.support.readout.lakes import joined
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("form", [(), ("--csv",), ("--json",)])
 def test_output_is_utf8_in_any_locale(tmp_path, form) -> None:
     variables = {"EVIDENCE_LAKE": str(joined(tmp_path, Lab())), "PYTHONIOENCODING": "ascii"}

@@ -316,6 +316,7 @@ AGENT_OPTIONS = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("api", ["chat", "responses", "messages"])
 @pytest.mark.parametrize("way", AGENT_OPTIONS)
 def test_a_langchain_agent_is_billed_for_this_turn_and_not_its_history(server, chat_model, api, way):
@@ -417,6 +418,7 @@ async def test_a_pydantic_ai_agent_is_billed_once_for_its_delegate(server, sdk, 
                     assert [event async for event in events]
 
 
+@pytest.mark.nightly
 @pytest.mark.asyncio
 async def test_nested_runs_get_the_same_bill(server, sdk):
     server.tools = ["research"]
@@ -461,6 +463,7 @@ async def test_each_agent_of_a_handoff_is_billed_at_its_own_price(server, sdk, a
         await run_agent(run, way, triage)
 
 
+@pytest.mark.nightly
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("way", "unknown"), [("run", ["estimatedCost"]), ("events", EVERYTHING)])
 async def test_an_agent_in_a_tool_leaves_the_cost_unknown(server, sdk, way, unknown):

@@ -191,6 +191,7 @@ def test_the_examples_in_the_typescript_readme_compile(node, tmp_path):
     run(PACKAGE / "node_modules/.bin/tsc", cwd=tmp_path)
 
 
+@pytest.mark.nightly
 def test_the_first_example_in_the_typescript_readme_runs(node, apache, settings_for, tmp_path, monkeypatch):
     topics = Topics(settings_for(apache.bootstrap))
     example, *_ = blocks("", "ts", (PACKAGE / "README.md").read_text())

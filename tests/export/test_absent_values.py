@@ -52,6 +52,7 @@ def test_a_window_without_the_event_has_zero_but_a_rating_and_an_unknown_amount_
     assert exported.play.ask(FACTS.format("live_facts WHERE NOT is_final")) == [("open", {"bought": 0, "refunds": 0})]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("names", [{"userRequestId": "r1"}, {"traceId": "r1"}], ids=["request", "trace"])
 def test_feedback_on_a_request_without_a_user_leaves_the_zero_even_after_it_expires(exported, names):
     visit(exported.play, 1, "ada")

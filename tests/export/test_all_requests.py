@@ -127,6 +127,7 @@ def log_in_gateway(requests):
                 yield encode_event(event.fields)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("table_format", ["parquet", "delta"])
 @pytest.mark.parametrize("client", ["python", "typescript"])
 def test_spend_errors_and_users_are_those_of_the_generator(tmp_path, request, client, table_format):

@@ -35,6 +35,7 @@ def names(exported):
     }
 
 
+@pytest.mark.nightly
 def test_a_list_keeps_other_attributes_out_but_not_the_texts_that_metrics_read(tmp_path):
     metrics = {"solved": SOLVED | {"where": {"channel": "chat"}}}
     exported = export(tmp_path, attributes=["plan"], metrics=metrics, guardrailMetrics=[])
@@ -47,6 +48,7 @@ def test_a_list_keeps_other_attributes_out_but_not_the_texts_that_metrics_read(t
     assert exported.files_with(CONTEXT["email"]) == []
 
 
+@pytest.mark.nightly
 def test_without_a_list_all_attributes_stay_until_one_is_added(tmp_path):
     exported = export(tmp_path)
     assert [*names(exported).values()] == [["email", "plan"]] * 4
@@ -57,6 +59,7 @@ def test_without_a_list_all_attributes_stay_until_one_is_added(tmp_path):
     assert exported.files_with(CONTEXT["email"]) == []
 
 
+@pytest.mark.nightly
 def test_a_gap_is_a_row_with_its_times_and_records(tmp_path):
     exported = export(tmp_path)
     play = exported.play

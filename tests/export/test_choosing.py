@@ -89,6 +89,7 @@ def assert_queried(lake, place):
     assert f"requests is from the export in {place}; " in answer.stderr
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("table_format", ["parquet", "delta"])
 def test_a_query_reads_the_exported_tables_by_name(lake, tmp_path, table_format):
     assert "this lake has no export; run: evidence export tables --to" in evidence(lake, *QUERY).stderr
@@ -106,6 +107,7 @@ def test_a_query_reads_the_exported_tables_by_name(lake, tmp_path, table_format)
     assert_queried(lake, tmp_path / "it's all")
 
 
+@pytest.mark.nightly
 def test_a_query_refuses_the_tables_until_they_reflect_a_forget(lake, tmp_path):
     export = "export", "tables", "--to", tmp_path / "tables"
     units = "query", "--csv", "SELECT DISTINCT unit_id FROM requests"
@@ -120,6 +122,7 @@ def test_a_query_refuses_the_tables_until_they_reflect_a_forget(lake, tmp_path):
     assert evidence(lake, *units).stdout.split()[1:] == ['"ada"']
 
 
+@pytest.mark.nightly
 def test_a_query_reads_the_export_with_the_newest_records_and_claims_no_more_than_it_knows(lake, tmp_path):
     now = Clock().now()
     for name, swept_hours, written_hours in (("once", 5, 5), ("running", 9, 3)):
@@ -149,7 +152,8 @@ def test_a_query_of_a_lake_in_a_bucket_reads_the_tables_beside_it(lake, bucket_l
     assert_queried(bucket_lake, f"{bucket_lake}-tables")
 
 
-@pytest.mark.parametrize("in_bucket", [False, pytest.param(True, marks=pytest.mark.nightly)])
+@pytest.mark.nightly
+@pytest.mark.parametrize("in_bucket", [False, True])
 def test_a_query_reads_all_its_tables_from_one_export(lake, tmp_path, request, in_bucket):
     place = tmp_path / "export"
     if in_bucket:

@@ -103,6 +103,7 @@ def test_files_beside_the_tables_are_left_alone_but_a_file_among_their_rows_is_r
     assert all((out / name).exists() for name in ("notebook.ipynb", "units/_SUCCESS", "units/mine.parquet"))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("table_format", ["parquet", "delta"])
 @pytest.mark.parametrize(
     "path",

@@ -74,6 +74,7 @@ def listed(*calls):
     return {"evidence.calls": [*calls]}
 
 
+@pytest.mark.nightly
 def test_the_calls_of_an_hour_are_freed_without_a_garbage_collection(service):
     service.attempt(1, "r")
     service.bill(1 + SECOND, "r", 10)
@@ -86,6 +87,7 @@ def test_the_calls_of_an_hour_are_freed_without_a_garbage_collection(service):
         gc.enable()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("calls", "starts"),
     [

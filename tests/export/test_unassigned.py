@@ -82,6 +82,7 @@ def test_a_bill_counts_once_in_a_request_with_several_runs(service, bills, spend
     assert service.tables(CALLS) == [(2, spend)]
 
 
+@pytest.mark.nightly
 def test_corrections_forget_and_retention_apply(service):
     for day, unit in ((1, "old"), (9, "ada"), (9, "bob")):
         service.request(day, unit, 10, unit=unit, eventId=unit)
@@ -94,6 +95,7 @@ def test_corrections_forget_and_retention_apply(service):
     assert service.tables("SELECT unit_id, cost FROM requests") == [("bob", 1)]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(2))
 def test_attempts_and_bills_count_once_in_any_hours_and_order(service, seed, monkeypatch):
     monkeypatch.setattr("export.rows.shares.RECORDS_PER_SHARE", 10)
@@ -148,6 +150,7 @@ def test_an_experiment_without_states_is_in_its_test(tmp_path):
     assert service.tables("SELECT state FROM requests") == [("ab",)]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("outer_began", "has_inner", "variations"),
     [(1, True, {"route": "control"}), (-1, True, {}), (1, False, {"route": "control"})],

@@ -66,6 +66,7 @@ def test_events_of_each_fate_name_their_request(tmp_path: Path) -> None:
         assert lake.sql("FROM events_once WHERE kind <> 'exposure' AND event <> fate").fetchall() == []
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("table", "check"), [("events", "events"), ("unit_events", "unit events")])
 @pytest.mark.parametrize("change", [{"user_request_id": "other"}, {"trace_id": "other"}])
@@ -76,6 +77,7 @@ def test_the_audit_compares_stored_ids(table: str, check: str, change: dict[str,
     assert wrong(audited(lab)) == {check: {"different": 2}}
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("keep_facts", [False, True])
 def test_forgetting_erases_the_ids(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, keep_facts: bool) -> None:

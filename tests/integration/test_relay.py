@@ -403,6 +403,7 @@ def test_the_docs_list_every_relay_metric_and_show_a_valid_source_file():
     assert read_source_file(block.text, "tickets.yaml")[1] == []
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_manifests_are_valid():
     deployment, monitor = yaml.safe_load_all((ROOT / "deploy" / "kubernetes" / "relay.yaml").read_text())

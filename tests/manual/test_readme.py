@@ -109,6 +109,7 @@ def test_json_on_kafka_becomes_a_row_and_a_dead_letter_that_is_repaired(tmp_path
 # one release
 
 
+@pytest.mark.nightly
 @pytest.mark.embedded
 def test_the_service_gives_facts_without_marks_and_a_value_for_every_metric(
     tmp_path: Path, settings_for: Callable[..., Settings]

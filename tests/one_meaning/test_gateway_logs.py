@@ -89,6 +89,7 @@ def assert_costs(tmp_path, costs, metrics=("cost", "spend"), **flag):
     assert [cost for (cost,) in calls] == answers["requests"]
 
 
+@pytest.mark.nightly
 def test_each_call_is_paid_once(tmp_path):
     assert_costs(tmp_path, COSTS)
 
@@ -96,6 +97,7 @@ def test_each_call_is_paid_once(tmp_path):
 FLAG = {"flagKey": "route", "variation": "candidate"}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("bills", "copy", "other_call", "other_call_with_flag"),
     [(None, 0.01, 0.51, 0.51), ("copies", 0.01, 0.01, 0.01), ("further_calls", 0.022, 0.51, 0.51)],

@@ -52,6 +52,7 @@ def figures_of(play):
     return rehearse_unassigned(Settings(lake=str(play.root), flags=flags), play.contract(), to_microseconds(at(0)))
 
 
+@pytest.mark.nightly
 def test_requests_without_a_variation_give_the_plan_that_they_would_give_under_the_flag(tmp_path, monkeypatch):
     flagged, unassigned = shop(tmp_path / "flagged", under_flag), shop(tmp_path / "unassigned", without_flag)
     expected = plan(flagged.contract(), rehearse(flagged.root, flagged.contract(), LocalEngine))

@@ -34,6 +34,7 @@ def test_the_id_is_planted_in_every_field():
         assert fields - WITHOUT_FREE_TEXT - PLANTED[kind].keys() == {"unitId"}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_unused_entries", [False, True], ids=["today's files", "files of format 11"])
 def test_an_id_in_every_field_leaves_the_lake_and_the_tables(tmp_path, monkeypatch, has_unused_entries):
     play = Play(tmp_path / "lake")
@@ -63,6 +64,7 @@ def test_an_id_in_every_field_leaves_the_lake_and_the_tables(tmp_path, monkeypat
     assert play.storage.list("tables", "segments") == files
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("customer", ["cust_4711", "c47"])
 def test_a_forgotten_customer_leaves_the_steps_and_their_readouts(tmp_path, customer):
     play = Play(tmp_path, attributes=["customer_id"])

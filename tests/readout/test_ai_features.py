@@ -238,6 +238,7 @@ def test_a_candidate_fails_if_only_its_router_ran_and_never_its_new_model(start,
     assert "No exposure of candidate shows that o3 ran" in calls(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("variations", "seconds", "expands"),
     [
@@ -270,6 +271,7 @@ def test_successes_of_control_just_before_its_exposures_make_no_winner(start):
     assert (result.next_step, row(result).cause) == ("continue", "early_events")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("variations", [{"candidate"}, {"control", "candidate"}], ids=["the candidate's", "both"])
 @pytest.mark.parametrize(
     ("topic", "fields"),

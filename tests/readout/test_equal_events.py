@@ -20,6 +20,7 @@ def order(tmp_path, variation, **fields):
     return play
 
 
+@pytest.mark.nightly
 @pytest.mark.slow_variations
 @pytest.mark.parametrize("variation", ["control", None], ids=["with a flag", "without a flag"])
 @pytest.mark.parametrize(

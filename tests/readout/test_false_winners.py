@@ -90,6 +90,7 @@ def test_an_outage_of_control_excuses_no_harm_of_the_candidate(tmp_path, price):
     assert "{state: offline, from:" in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("amount", "verdict", "proposal"), [(1, "worse", "pause"), (10, "as_good", "expand")])
 def test_an_outage_of_control_excuses_no_lost_revenue_of_returning_users(tmp_path, amount, verdict, proposal):
     play = with_guardrail(tmp_path, metric("amount", "mean", "sum", "increase", "7d", event="bought", margin="10%"))

@@ -109,6 +109,7 @@ def test_a_metric_alone_judges_the_guardrail_that_it_reads(tmp_path):
     assert play.read().proposal == "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_flag", [True, False])
 @pytest.mark.parametrize(
     ("fields", "deciding", "has_findings"),
@@ -126,6 +127,7 @@ def test_a_metric_that_judges_no_findings_excuses_none(tmp_path, has_flag, field
     assert row.value == pytest.approx(0.1 * has_findings, abs=0.03)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_flag", [True, False])
 @pytest.mark.parametrize(("request_id", "proposal"), [("before the test", "expand"), ("in the test", "pause")])
 def test_findings_count_for_the_variation_of_the_request_that_they_name(tmp_path, has_flag, request_id, proposal):
@@ -151,6 +153,7 @@ def judged(root, failures, *, has_flag=True, **fields):
     return play
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("fields", "is_asked"),
     [

@@ -138,6 +138,7 @@ def test_the_history_has_each_event_once_under_any_flag_and_only_its_own_days(tm
     assert histories == {("ada", "revenue"): 15, ("ada", "cost"): 0.25, ("bob", "revenue"): None, ("bob", "cost"): None}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_alike", [True, False])
 @pytest.mark.parametrize("day", [-3, 2])
 def test_a_flag_with_the_same_split_is_named_and_its_history_is_not_used(tmp_path, monkeypatch, day, is_alike):
@@ -175,6 +176,7 @@ def test_a_lead_that_the_candidates_users_had_before_is_no_win_until_the_questio
     assert row(play.read(), "revenue").verdict == "better"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("price", [1, 1.2])
 def test_a_history_that_explains_harm_is_doubted_until_the_start_of_the_test_is_declared(tmp_path, price):
     spend = REVENUE | {"goal": "decrease", "margin": "10%"}

@@ -9,7 +9,7 @@ from benchmarks.laws.services import SHAPES, Service
 pytestmark = pytest.mark.slow
 
 SEEDS = range(12)
-FOR_EACH_COMMIT = ["twins-0", "twins-1", "swap-2", "more_use-0", "delay-1", "absence-0"]
+FOR_EACH_COMMIT = ["twins-0", "delay-1"]
 
 
 def assert_met(demands):

@@ -140,6 +140,7 @@ def test_before_a_unit_has_entered_only_a_possible_entry_counts(tmp_path):
     assert count_missing(play) == {"control": 1}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("first_variations", "next_step"),
     [
@@ -212,6 +213,7 @@ def as_events(damage=dict):
     return [json.dumps(event | {"event_id": number}) for number, event in enumerate(events)]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "damage", [UNDATED, {"flagKey": "xx"}, {"variation": "typo"}], ids=["time", "flag", "variation"]
 )
@@ -223,6 +225,7 @@ def test_skipped_events_with_numeric_ids_are_missing_until_a_corrected_import(tm
     assert "no row that the test needs is missing" in str(user.readout("x").proofs)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("name", "is_missing"), [("plan_shown", False), ("done", True), ("", True)])
 def test_a_skipped_event_is_missing_unless_no_metric_reads_its_name(tmp_path, name, is_missing):
     user = User(tmp_path)
@@ -286,6 +289,7 @@ def rows_with_several_tasks(time=None):
     return [row | {"time": time} if damaged else row for row, damaged in zip(rows, is_damaged, strict=True)]
 
 
+@pytest.mark.nightly
 def test_only_a_later_import_replaces_a_units_rows_without_a_time(tmp_path):
     user = User(tmp_path)
     for name in ("x.csv", "again.csv"):
@@ -295,6 +299,7 @@ def test_only_a_later_import_replaces_a_units_rows_without_a_time(tmp_path):
     assert "no row that the test needs is missing" in str(user.readout("x").proofs)
 
 
+@pytest.mark.nightly
 def test_skipped_rows_can_be_waived_until_the_import_is_replaced(tmp_path):
     user = User(tmp_path)
     user.imports("x.csv", *rows_with_several_tasks(""), flag="x")

@@ -82,6 +82,7 @@ def test_two_candidates_share_a_question(tmp_path):
     assert said(result).count(question.text) == 1
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_an_acknowledgement_covers_only_its_unit_and_can_be_forgotten(tmp_path):
     play = play_bot(tmp_path)

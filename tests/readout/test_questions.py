@@ -52,7 +52,7 @@ def service_with(name):
 ASKED = [(name, way) for name in AMBIGUITIES for way in WAYS_TO_RUN if (name, way) != ("guests", "imported")]
 
 
-@pytest.mark.nightly(except_for=["bills-running", "guests-running", "bots-planned"])
+@pytest.mark.nightly(except_for=["bots-planned"])
 @pytest.mark.parametrize(("name", "way"), ASKED)
 def test_each_printed_answer_ends_the_hold(tmp_path_factory, name, way):
     ambiguity = AMBIGUITIES[name]

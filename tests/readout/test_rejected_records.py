@@ -272,6 +272,7 @@ def test_an_imported_event_is_cleared_by_its_id(tmp_path):
     assert "no row that the test needs is missing" in str(user.readout("x").proofs)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("fields", "next_step"),
     [

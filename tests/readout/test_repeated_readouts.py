@@ -374,6 +374,7 @@ def test_an_unchanged_lake_is_not_converted_again(play, directory, monkeypatch):
     assert stored_files(directory) == files
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("newer", ["a", "b", "unknown"])
 def test_names_that_swap_their_ranks_change_no_unit(tmp_path, directory, computed_calls, newer):
     """A readout lists attributes and segments by their frequency. Only a further name needs other rows."""
@@ -625,6 +626,7 @@ def go_on(play, _backup):
     compact(play)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("change", [forget, forget_a_mention, expire, restore, go_on])
 def test_deletions_reach_the_store_without_a_readout(play, directory, tmp_path, change):
     backup = shutil.copytree(play.root, tmp_path / "backup")

@@ -24,6 +24,7 @@ def escalate(play, day, ticket, key):
     play.date_last("outcomes", day)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_keyed", [False, True])
 def test_escalations_without_a_unit_hold_a_winner_until_one_waiver_says_that_they_are_guests(tmp_path, is_keyed):
     play = guarded(tmp_path, escalated=ESCALATED)
@@ -131,6 +132,7 @@ def test_a_long_outage_with_a_changing_rate_is_no_daily_failure(tmp_path):
     assert (result.proposal, row(result).cause) == ("continue", "outage")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "second",
     [{"variation": "candidate", "inputTokens": 900}, {"variation": None, "inputTokens": 4_000}],

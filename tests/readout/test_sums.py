@@ -27,6 +27,7 @@ def sell(root, revenue, send):
     return play
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("send", ["on purchase", "without flag", "always"])
 def test_more_buyers_with_smaller_orders_are_more_revenue(tmp_path, send):
     play = sell(tmp_path, REVENUE, send)
@@ -53,6 +54,7 @@ def bill(root, definition, fields_of):
     return play
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("billed_share", [1, 0.8])
 def test_lost_bills_make_no_candidate_cheaper_until_the_zeros_are_declared(tmp_path, billed_share):
     def fields_of(variation, draw):
@@ -116,6 +118,7 @@ def priced(variation, draw, free):
     return {"estimatedCost": 1.5, "outputTokens": 200} if draw < 0.5 else {"estimatedCost": 0} | free
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("aggregate", "fix"), [("mean", "missing"), ("sum", "missing"), ("last", "missing"), ("each", "default")]
 )

@@ -21,6 +21,7 @@ FINDING = {"event": "review", "guardrail": "unsafe_answer", "value": True, "seve
 MARK = {"attributes": {UNASSIGNED_ATTRIBUTE: "true"}}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("max_events", [250_000, 20], ids=["all units in memory", "a sample"])
 @pytest.mark.parametrize(
     ("exposures", "finding", "variations"),
@@ -81,6 +82,7 @@ def test_a_finding_without_a_flag_belongs_to_its_request_or_its_units_only_varia
         ]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_closed", [False, True], ids=["open", "closed"])
 @pytest.mark.parametrize(
     ("feature", "unit", "warnings"), [("unassigned", "ada", 0), ("search", "ada", 0), ("unassigned", "bob", 1)]
@@ -150,6 +152,7 @@ def play_check(root, earlier, value, *, decides=None, has_flag=True):
     return play
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_flag", [True, False])
 @pytest.mark.parametrize(
     ("earlier", "value", "decides", "severities"),
@@ -263,6 +266,7 @@ RULES = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("rule", RULES)
 @pytest.mark.parametrize("has_flag", [True, False])
 @pytest.mark.parametrize(

@@ -310,6 +310,7 @@ def test_a_changed_fact_is_found_with_its_difference(lab: Lab) -> None:
     assert "exposures is 2, should be 1" in example
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("table", "column", "value"),
@@ -572,6 +573,7 @@ def test_the_steps_of_a_request_are_summed(price, is_right) -> None:
     assert wrong(audited(lab)) == ({} if is_right else {"facts": {"different": 1}})
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_after_an_upgrade_only_the_facts_of_todays_rules_are_computed_again() -> None:
     def visit(hour, *units):

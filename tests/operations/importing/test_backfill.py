@@ -33,7 +33,7 @@ def corrected(**changes):
     return [*ROWS[:5], ROWS[5] | changes, *ROWS[6:]]
 
 
-@pytest.mark.nightly(except_for=["False"])
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_in_lake", [False, True])
 def test_a_corrected_row_is_rejected_and_further_rows_are_added(user, is_in_lake):
     publish(user, ROWS[:30])

@@ -75,6 +75,7 @@ def test_the_responder_and_the_server_use_the_same_files_in_each_new_child(play)
     assert not any(path.exists() for path in files)
 
 
+@pytest.mark.nightly
 def test_a_forgotten_unit_leaves_the_store_of_an_export_that_reads_nothing(play, tmp_path, monkeypatch):
     monkeypatch.setattr("unit_metrics.cache.store_directory.CHECK_INTERVAL_S", 0.1)
     monkeypatch.setattr("export.process.POLL_INTERVAL", 3_600_000_000)

@@ -127,6 +127,7 @@ def test_litellm_with_the_steps_of_an_agent(tmp_path, metric, value):
     assert play.value(metric) == value
 
 
+@pytest.mark.nightly
 def test_litellm_shows_the_guard_a_costly_candidate(tmp_path):
     play = Relayed(tmp_path, "litellm")
     for number in range(200):

@@ -37,7 +37,7 @@ def imported(folder, **columns):
     return user
 
 
-@pytest.mark.nightly(except_for=["trade_off"])
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", HEADLINES)
 def test_each_kind_of_pause_has_one_headline_everywhere(kind, browser, tmp_path):
     user = imported(tmp_path, **COLUMNS[kind])

@@ -21,6 +21,7 @@ from tests.support.web_server import computed, served
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.nightly
 def test_a_cached_readout_calls_no_rule_active_once_the_lake_cannot_be_read(tmp_path: Path, monkeypatch) -> None:
     play = Play(tmp_path, rollbackWhen={"unanswered": {"failed": True, "above": 0.05, "window": "15m"}})
     play.expose(1, "ada", "control")

@@ -92,6 +92,7 @@ def test_a_relapse_is_shown_at_once_and_its_stop_is_credited_to_a_person(world, 
     assert by_hand == [False, True][: 1 + (minutes > 1)]  # nobody was told of the short relapse
 
 
+@pytest.mark.nightly
 def test_one_late_request_is_no_failure_anywhere(world):
     title = headline(world.readout())
     began_at = to_datetime(world.time + SECOND)

@@ -42,6 +42,7 @@ def reach_the_test(release):
     assert release.steps[-3:] == [("internal", "verified"), ("canary", "verified"), ("ab", "applied")]
 
 
+@pytest.mark.nightly
 def test_a_good_candidate_reaches_everyone(release):
     plan = release.file.read_text()
     reach_the_test(release)
