@@ -228,7 +228,7 @@ def test_a_shared_trace_confirms_that_slow_steps_are_one_request(tmp_path):
 @pytest.mark.nightly
 def test_the_test_goes_on_once_the_service_is_fixed_and_the_earlier_time_is_offline(tmp_path):
     play = serve(started(tmp_path), repeated_event_id, control_ids=unique, dearer=1.6)
-    assert "add the state offline for the time before the fix" in said(play.read())
+    assert "let the state ab begin after that fix" in said(play.read())
 
     serve(play, days=(3, 5))
     play.edit(states=[("offline", 0), ("ab", 3)])
@@ -268,8 +268,10 @@ def test_an_automatic_expansion_is_held_until_the_fixed_release_has_started_over
         release = RepeatingService(tmp_path, flag, "canary: 10%, test: 3d, automatic: [canary, ab, expand]")
         run_test(is_broken=True)
         assert release.steps[-1] == ("ab", "verified")
-        restart = "evidence release stop answer-route and evidence release advance answer-route"
-        assert restart in release.readout().release.next.waits_for
+        held = release.readout()
+        assert "a question is open. To answer, run evidence readout answer-route." in held.release.next.waits_for
+        restart = "release stop answer-route and, once that has taken effect, evidence release advance answer-route"
+        assert restart in held.questions[0].answers[1]
 
         release.stop()
         release.respond(1)

@@ -34,10 +34,12 @@ def test_no_second_reading_improves_a_verdict(tmp_path, ambiguity, seed):
     observed = RunningTest(tmp_path, replace(Service.draw(seed), ambiguity=ambiguity, outage_of=outage_of)).observe()
     asking, plain = readout(observed), readout(without_second_readings(observed))
 
+    is_contradiction = ambiguity == "event_ids"  # that is more than a guess, and may pause a candidate
+    lowest, holds = ("unfit", {"continue", "pause"}) if is_contradiction else ("open", {"continue"})
     for row, plain_row in zip(asking.metrics, plain.metrics, strict=True):
         assert (row.value, row.effect) == (plain_row.value, plain_row.effect)
-        assert row.verdict == plain_row.verdict or MERIT["open"] <= MERIT[row.verdict] < MERIT[plain_row.verdict]
-    assert asking.proposal == plain.proposal or (asking.proposal, plain.proposal) == ("continue", "expand")
+        assert row.verdict == plain_row.verdict or MERIT[lowest] <= MERIT[row.verdict] < MERIT[plain_row.verdict]
+    assert asking.proposal == plain.proposal or (asking.proposal in holds and plain.proposal in {"continue", "expand"})
 
 
 def find(result, text):
