@@ -294,7 +294,7 @@ class MetricStats:
 
     overall: SamplePair
     second_readings: Mapping[str, Sequence[SamplePair]] = field(default_factory=dict)
-    """Like `overall`, under other readings of the data. The keys are causes in `readout.decide.second_readings`."""
+    """Like `overall`, under other readings of the data. Each key is a `SecondReading.cause`, up to any colon."""
     final: SamplePair | None = None
     """The samples of the units that entered by the planned end, once the final analysis is due."""
     contrast: float = 1.0

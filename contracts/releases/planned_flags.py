@@ -195,13 +195,14 @@ class PlannedFlag:
 
     @property
     def test_end(self) -> datetime | None:
-        """When the A/B test ends. Without a pause, a test of a week or more ends at midnight."""
+        """When the A/B test ends. Without a pause, it ends at midnight if it takes a week, or recorded no terms."""
         test = next((step for step in self.step_log.measured_steps if step.kind == "ab"), None)
         if test is None or test.since is None:
             return None
         length = timedelta(microseconds=(test.terms or self.terms).test_us or 0)
         end = test.since.astimezone(UTC) + length
-        return self._after_pauses(test, _next_midnight(end) if length >= _WEEK else end)
+        has_whole_days = length >= _WEEK or (test.terms is not None and test.terms.is_inferred)
+        return self._after_pauses(test, _next_midnight(end) if has_whole_days else end)
 
     @property
     def stage_deadline(self) -> datetime | None:

@@ -37,7 +37,7 @@ class SecondSampler:
             **{cause: [sample(metric) for sample in recounts] for cause, recounts in self.recounts.items()},
         }
         if any(_may_have_outside_events(sampler, part) for part in metric.parts):
-            by_cause |= {f"about_{about}": [sample(metric)] for about, sample in self.outside.items()}
+            by_cause |= {f"outside: {about}": [sample(metric)] for about, sample in self.outside.items()}
         return {cause: pairs for cause, pairs in by_cause.items() if pairs}
 
 

@@ -268,7 +268,7 @@ def _rank_latest_version_first(rows: EventArrays, events: pa.Table) -> EventArra
 
 def _read_values(metric: Metric, events: pa.Table) -> Floats:
     """Return the number that each event contributes to a metric, or `IGNORED`, or `UNREADABLE_VALUE`."""
-    named = NamedEvents(events)
+    named = NamedEvents(events, for_one_metric=True)
     values: Floats = named.readings(metric).to_numpy(zero_copy_only=False)
     # In a readout, an event that fails the conditions adds 0 to a count. A rule must not see a new unit in it.
     is_ignored = np.isnan(values) | ~named.meets_conditions(metric)

@@ -5,7 +5,6 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from contracts.durations import DAY
 from contracts.flags import Contract
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
@@ -18,7 +17,7 @@ def convert_step(step: Step, load_plan: Callable[[str], Contract]) -> Step:
         with suppress(FileNotFoundError):
             terms = PlannedFlag(load_plan(step.version)).terms
             step = replace(step, terms=replace(terms, is_inferred=True))
-    return _with_test_until_midnight(step)
+    return step
 
 
 def _without_follow_up(step: Step) -> Step:
@@ -31,13 +30,3 @@ def _without_follow_up(step: Step) -> Step:
     if step.kind == "stop" and step.status == "applied":
         return replace(step, status="verified")
     return step
-
-
-def _with_test_until_midnight(step: Step) -> Step:
-    """Extend a test of under a week to midnight UTC, like longer tests. A later version may have applied the step."""
-    terms = step.terms
-    if step.kind != "ab" or step.since is None or terms is None or not terms.is_inferred:
-        return step
-    length = terms.test_us or 0
-    until_midnight = -(step.since_us + length) % DAY
-    return replace(step, terms=replace(terms, test_us=length + until_midnight)) if length < 7 * DAY else step

@@ -10,12 +10,14 @@ from contracts.errors import ContractError
 from contracts.flags import load_contract
 from contracts.releases.offline_times import with_offline_times
 from readout.decide.explain import explanation
+from readout.decide.readout import readout
 from readout.show.terminal import render_readout
 from readout.show.web.overview import summarize
 from readout.show.web.page import page
 from sinks.maintenance.mentions import MentionEraser
 from sinks.maintenance.side_files import erase_in_histories
 from tests.support.commands import run_here
+from tests.support.readout.observations import observation, with_metric
 from tests.support.readout.releases import MINUTE, Play, metric, said
 from tests.support.signals.evaluating import fired
 
@@ -189,3 +191,10 @@ experiment:
 """
     with pytest.raises(ContractError, match="must end after it begins"):
         load_contract(text, "route.yaml")
+
+
+def test_samples_under_a_misspelt_cause_are_an_error():
+    observed = observation({"candidate": {}})
+    pair = observed.candidates["candidate"].metrics["solved"].overall
+    with pytest.raises(AssertionError, match="no second reading has the cause bils"):
+        readout(with_metric(observed, "solved", second_readings={"bils": [pair]}))

@@ -46,6 +46,7 @@ def test_a_test_that_a_later_version_has_applied_ends_at_midnight_too(tmp_path):
     assert pending.terms.test_us == 3 * DAY
     flag = read(tmp_path / "new", APPLIED | {"terms": msgspec.to_builtins(pending.terms)}, test="3d")
     assert flag.test_end == datetime.fromisoformat("2026-06-11T00:00Z")
+    assert flag.records[-1].terms.test_us == 3 * DAY  # `release next` may copy it
 
 
 @pytest.mark.parametrize("has_terms", [True, False])

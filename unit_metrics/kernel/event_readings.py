@@ -1,7 +1,7 @@
 """Defines what outcomes and guardrails add to a metric, for readouts, views and rollback rules."""
 
 from collections.abc import Callable
-from functools import partial
+from functools import cache, cached_property, partial
 from typing import Final
 
 import numpy as np
@@ -26,17 +26,14 @@ _FIELDS_PER_PASS: Final = 16
 class NamedEvents:
     """A batch of events, which are told apart by kind and name."""
 
-    def __init__(self, rows: pa.RecordBatch | pa.Table) -> None:
+    def __init__(self, rows: pa.RecordBatch | pa.Table, *, for_one_metric: bool = False) -> None:
+        """`for_one_metric` changes only the speed: a field is then searched for, and not spread with all others."""
         self.rows = rows
+        self._searches = for_one_metric
         self.kinds = DictionaryColumn.encode(rows["kind"])
         self.names = DictionaryColumn.encode(rows["event"])
         self.is_outcome = self.kinds.where(lambda kind: kind == "outcome")  # None in old unjoined rows
-
-        keys, values, row = map_entries(rows["values"])
-        fields = keys.dictionary_encode()
-        self._codes = {name: code for code, name in enumerate(fields.dictionary.to_pylist())}
-        self._entries = fields.indices.to_numpy(), values.to_numpy(zero_copy_only=False), row
-        self._columns: dict[int, Floats] = {}
+        self._check = cache(partial(_check, rows))
 
     def is_read_by(self, metric: Metric) -> Booleans:
         """Return which events are outcomes with the metric's `event`, or guardrails with that `guardrail`."""
@@ -45,14 +42,7 @@ class NamedEvents:
 
     def numbers(self, field: str) -> Floats:
         """Return a field of the events, in any accepted spelling; NaN where it is missing."""
-        spellings = [name for name in (field, *other_spellings(field, self._codes)) if name in self._codes]
-        if not spellings:
-            return np.full(len(self.rows), np.nan)
-
-        numbers, *alternatives = (self._read_column(self._codes[name]) for name in spellings)
-        for alternative in alternatives:
-            numbers = np.where(np.isnan(numbers), alternative, numbers)
-        return numbers
+        return _look_up(self.rows["values"], field) if self._searches else self._spread.numbers(field)
 
     def readings(self, metric: Metric) -> pa.Array:
         """Return what each event adds to a metric.
@@ -71,7 +61,7 @@ class NamedEvents:
             values = np.where(np.isnan(values), np.nan, 1.0)
 
         if metric.where:
-            results = [self._check(metric, condition) for condition in metric.where]
+            results = [self._check(metric.reads, condition) for condition in metric.where]
             has_failed = np.logical_or.reduce([result == 0 for result in results])
             values = np.where(has_failed, 0.0, values * np.prod(results, axis=0))
             if traits.reads_values:
@@ -92,13 +82,39 @@ class NamedEvents:
         """Return which events are known to meet all of a metric's conditions."""
         is_met = np.ones(len(self.rows), bool)
         for condition in metric.where:
-            is_met &= self._check(metric, condition) == 1
+            is_met &= self._check(metric.reads, condition) == 1
         return is_met
 
     def is_unpriced(self) -> Booleans:
         """Return which events have output tokens and a cost of 0, but are neither cache hits nor declared free."""
         is_free = (self.numbers("modelCalls") == 0) | (self.numbers(FREE_FIELD) > 0)
         return np.asarray((self.numbers(COST_FIELD) == 0) & (self.numbers("outputTokens") > 0) & ~is_free)
+
+    @cached_property
+    def _spread(self) -> _SpreadFields:
+        return _SpreadFields(self.rows["values"])
+
+
+class _SpreadFields:
+    """The fields of events as columns."""
+
+    def __init__(self, fields: pa.ChunkedArray | pa.Array) -> None:
+        keys, values, row = map_entries(fields)
+        names = keys.dictionary_encode()
+        self._event_count = len(fields)
+        self._codes = {name: code for code, name in enumerate(names.dictionary.to_pylist())}
+        self._entries = names.indices.to_numpy(), values.to_numpy(zero_copy_only=False), row
+        self._columns: dict[int, Floats] = {}
+
+    def numbers(self, field: str) -> Floats:
+        spellings = [name for name in (field, *other_spellings(field, self._codes)) if name in self._codes]
+        if not spellings:
+            return np.full(self._event_count, np.nan)
+
+        numbers, *alternatives = (self._read_column(self._codes[name]) for name in spellings)
+        for alternative in alternatives:
+            numbers = np.where(np.isnan(numbers), alternative, numbers)
+        return numbers
 
     def _read_column(self, code: int) -> Floats:
         """Return the field with a code. The same pass over the entries reads the fields with neighbouring codes."""
@@ -109,23 +125,12 @@ class NamedEvents:
             is_read = (all_keys >= codes.start) & (all_keys < codes.stop)
             keys, values, row = (filter_array(column, is_read) for column in self._entries)
 
-            cells = np.multiply(keys - first_code, len(self.rows), dtype=np.int64)
+            cells = np.multiply(keys - first_code, self._event_count, dtype=np.int64)
             cells += row
-            columns = np.full((len(codes), len(self.rows)), np.nan)
+            columns = np.full((len(codes), self._event_count), np.nan)
             columns.ravel()[cells] = values
             self._columns.update(zip(codes, columns, strict=True))
         return self._columns[code]
-
-    def _check(self, metric: Metric, condition: Condition) -> Floats:
-        """Return 1 for each event that meets a condition, 0 for each that fails it, and NaN if that is unknown."""
-        if metric.reads == "guardrail" and condition.field in GUARDRAIL_CONDITION_FIELDS:
-            stored = DictionaryColumn.encode(self.rows[condition.field])
-            is_met = stored.where(condition.matches)
-        else:
-            texts = DictionaryColumn.encode(map_lookup(self.rows["attributes"], condition.field))
-            stored = texts.zip_with(DictionaryColumn.encode(number_lookup(self.rows["values"], condition.field)))
-            is_met = stored.where(condition.matches_stored)
-        return np.where(stored.where(partial(_is_unknown, condition)), np.nan, is_met)
 
 
 def known_costs(costs: Floats) -> Floats:
@@ -150,6 +155,18 @@ def _read_field(metric: Metric, numbers_of: Callable[[str], Floats], event_count
         is_absent = np.isnan(numbers) & np.isnan(numbers_of(UNREADABLE_PREFIX + metric.field))
         numbers = np.where(is_absent, metric.default, numbers)
     return known_costs(numbers) if metric.reads_cost else numbers
+
+
+def _check(rows: pa.RecordBatch | pa.Table, kind: str, condition: Condition) -> Floats:
+    """Return 1 for each event that meets a condition, 0 for each that fails it, and NaN if that is unknown."""
+    if kind == "guardrail" and condition.field in GUARDRAIL_CONDITION_FIELDS:
+        stored = DictionaryColumn.encode(rows[condition.field])
+        is_met = stored.where(condition.matches)
+    else:
+        texts = DictionaryColumn.encode(map_lookup(rows["attributes"], condition.field))
+        stored = texts.zip_with(DictionaryColumn.encode(number_lookup(rows["values"], condition.field)))
+        is_met = stored.where(condition.matches_stored)
+    return np.where(stored.where(partial(_is_unknown, condition)), np.nan, is_met)
 
 
 def _is_unknown(condition: Condition, *stored: object) -> bool:

@@ -29,7 +29,7 @@ class OutsideEvents(SecondReading):
     @classmethod
     def find(cls, context: ComparisonContext, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[Self]:
         for about in get_args(EventSubject):
-            for pair in stats.second_readings.get(f"about_{about}", ()):
+            for pair in stats.second_readings.get(f"{cls.cause}: {about}", ()):
                 yield cls(context, metric, stats, pair, about)
 
     @property

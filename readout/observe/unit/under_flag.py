@@ -167,7 +167,7 @@ def _source_records(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> li
             [{"first": 0, "last": -1, "min": int(values.argmin()), "max": int(values.argmax())}[picks]]
         ]
 
-    of_kind = [row for row in rows if row["kind"] == metric.reads]
+    of_kind = [row for row in rows if row["kind"] == metric.reads and row["fate"] != "refused"]
     counted = {*positions.tolist()}
     own_rows = (row for row in of_kind if position_of(row["generation"], row["offset"]) in counted)
     return [msgspec.convert(row, RecordOfUnit).place for row in own_rows]
