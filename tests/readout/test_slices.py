@@ -87,7 +87,7 @@ def test_a_customer_and_a_script_are_found_across_partitions(tmp_path, monkeypat
     assert {unit.value for unit in cost.dominant_units} >= {"acme", "u701"}
     assert {segment.value for segment in cost.segments} == {"p0", "p1", "p2", "beta", "(none)"}
     assert observed.traces
-    assert slice_counts == [3]
+    assert slice_counts == [3, 1, 2]  # all units, and then only the partitions of the units whose traces are shown
 
 
 @pytest.mark.nightly
