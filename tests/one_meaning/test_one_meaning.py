@@ -82,13 +82,15 @@ def test_facts_match_the_reference_model(drawn):
         assert column(rows, metric.name) == expected(drawn, metric.name, model.FACTS), metric
 
 
-@pytest.mark.nightly
 def test_the_units_view_matches_the_reference_model(drawn):
     rows = ask(drawn, "FROM units_route")
     for name in names(drawn):
         attribute = drawn.metrics[name].get("unit")
         values = column(rows, name, lambda row, attribute=attribute: row["attributes"].get(attribute, row["unit_id"]))
         assert values == expected(drawn, name, model.UNITS_VIEW), drawn.metrics[name]
+        if attribute:  # a view reads only the sources of the selected columns
+            alone = ask(drawn, f"SELECT {name} FROM units_route WHERE {name} IS NOT NULL")  # noqa: S608 - our own name
+            assert sorted(row[name] for row in alone) == sorted(row[name] for row in rows if row[name] is not None)
 
 
 @pytest.mark.nightly

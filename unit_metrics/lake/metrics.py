@@ -125,7 +125,7 @@ def group_by_source(
 ) -> list[MetricGroup]:
     """Group metrics by their kind of unit and the table that they read. The keys of `metrics` are column titles.
 
-    The first group is always for the lake's events of the assigned unit, even if it has no metrics.
+    The assigned unit comes first. Each unit's first group is for the lake's events, even if it has no metrics.
 
     `flagless_events` are the events that may name no flag; None if any event may.
     """
@@ -138,6 +138,7 @@ def group_by_source(
         )
         column = MetricColumn(f"m{number}", title, metric, _versions_with_metric(metric, versions), is_by_unit)
         table = relation_name(metric) if metric.table else None
+        groups.setdefault((metric.unit, None), [])
         groups.setdefault((metric.unit, table), []).append(column)
 
     return [
