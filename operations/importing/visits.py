@@ -5,6 +5,7 @@ success, but solves fewer visits. The name `solved` does not say which of these 
 """
 
 import math
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final, Literal, NamedTuple, Self
 
@@ -90,13 +91,20 @@ class _Improvement(NamedTuple):
         return "better" if needs_gain and self.estimate > _MAY_WIN * self.error else "open"
 
 
+def _sum_by_variation(queries: Sequence[VisitQuery]) -> dict[str, VisitSums]:
+    parts = defaultdict[str, list[Sequence[float]]](list)
+    for query in queries:
+        for variation, *sums in query.connection.sql(_SUMS.format(visits=query.sql)).fetchall():
+            parts[variation].append(sums)
+    return {variation: VisitSums.merge(own_parts) for variation, own_parts in parts.items()}
+
+
 def describe_disagreement(queries: Sequence[VisitQuery], control: str, goal: Goal, *, is_primary: bool) -> str | None:
     """Return the shares of the first candidate whose result per unit is not its result per visit; else None.
 
     The two relative changes must also clearly differ. Otherwise one result is only more precise than the other.
     """
-    rows = [row for query in queries for row in query.connection.sql(_SUMS.format(visits=query.sql)).fetchall()]
-    sums = {name: VisitSums.merge(row[1:] for row in rows if row[0] == name) for name, *_ in rows}
+    sums = _sum_by_variation(queries)
     if control not in sums:
         return None
 

@@ -32,6 +32,11 @@ class SpanPair(NamedTuple):
     latest: SpanSamples
 
 
+class _Change(NamedTuple):
+    spans: SpanPair
+    size: float
+
+
 def later_visits(spans: Sequence[SpanSamples]) -> list[SpanSamples]:
     """Return the spans of all visits after a unit's first day, after its first week, and so on."""
     return [span for span in spans if (span.basis, span.kind) == ("since_entry", "latest")]
@@ -45,10 +50,13 @@ def can_show_change(spans: Sequence[SpanSamples], metric: Metric | RatioMetric) 
 
 def find_change(spans: Sequence[SpanSamples], metric: Metric | RatioMetric, level: ConfidenceLevel) -> SpanPair | None:
     """Return the two spans whose effects differ most, if any differ significantly. A lost gain takes priority."""
-    sized = [(pair, _size_of_change(pair, metric, level)) for pair in _compared_spans(spans, metric)]
-    changes = [(pair, size) for pair, size in sized if size]
-    lost_gains = [(pair, size) for pair, size in changes if _best_estimate(pair.latest, metric) <= 0]
-    return max(lost_gains or changes, key=lambda change: change[1])[0] if changes else None
+    compared = [_Change(pair, _size_of_change(pair, metric, level)) for pair in _compared_spans(spans, metric)]
+    changes = [change for change in compared if change.size]
+    if not changes:
+        return None
+    lost_gains = [change for change in changes if _best_estimate(change.spans.latest, metric) <= 0]
+    largest = max(lost_gains or changes, key=lambda change: change.size)
+    return largest.spans
 
 
 def limit_by_latest(changed: SpanPair | None, metric: Metric | RatioMetric) -> IntervalFinding:

@@ -35,7 +35,13 @@ def find_decisive_doubts(
     is_held = _advise_at_best(assessment).step != advice.step
     holding = {reason.text for reason in advice.reasons if is_held}
     may_stop = advice.step not in {*STOP_STEPS, "keep_control", "remove_route"}
-    return [doubt for doubt in doubts if str(doubt) in holding or (doubt.may_be_harm and may_stop)]
+
+    def is_decisive(doubt: ReleaseObjection) -> bool:
+        holds_better_step = str(doubt) in holding
+        may_cause_stop = doubt.may_be_harm and may_stop
+        return holds_better_step or may_cause_stop
+
+    return [*filter(is_decisive, doubts)]
 
 
 def list_questions(observed: ObservedRelease, doubts: Mapping[str, Sequence[ReleaseObjection]]) -> list[QuestionRow]:

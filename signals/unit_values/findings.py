@@ -148,14 +148,17 @@ def attribute_findings(contract: Contract, findings: FindingArrays, observations
         is_other_request = (exposures.request[of_unit] != 0) & (findings.request[row] != 0)
         is_earlier = times <= findings.rank[row] + ALLOWED_EARLINESS
         is_in_release = is_earlier & (times >= release_start(contract, findings.rank[row]))
-        matches = (
-            (exposures.request[of_unit] == findings.request[row]) & (findings.request[row] != 0),
-            (exposures.trace[of_unit] == findings.trace[row]) & (findings.trace[row] != 0),
-            ~is_other_request & is_earlier & (times >= findings.rank[row] - DURING_REQUEST),
-            ~is_other_request & is_in_release,
-        )
-        may_be_about = matches[1] if has_mark[row] else is_in_release & ~is_elsewhere[row]
-        if (best := next(filter(np.any, matches[:1] if has_mark[row] else matches), None)) is not None:
+        has_request = (exposures.request[of_unit] == findings.request[row]) & (findings.request[row] != 0)
+        has_trace = (exposures.trace[of_unit] == findings.trace[row]) & (findings.trace[row] != 0)
+        if has_mark[row]:
+            matches = [has_request]
+            may_be_about = has_trace
+        else:
+            is_just_before = is_earlier & (times >= findings.rank[row] - DURING_REQUEST)
+            matches = [has_request, has_trace, ~is_other_request & is_just_before, ~is_other_request & is_in_release]
+            may_be_about = is_in_release & ~is_elsewhere[row]
+
+        if (best := next(filter(np.any, matches), None)) is not None:
             first, *others = np.unique(exposures.variation[of_unit][best])
             variation[row] = len(contract.variations) if others else first
         elif (may_be_about & is_candidate[of_unit]).any():

@@ -56,7 +56,7 @@ class EventArrays(EventRows):
     subject: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """A hash shared by an outcome and its corrections; 0 for a change from the relay."""
     request_code: Codes = field(default_factory=lambda: np.empty(0, np.int32))
-    """As in `unit_metrics.kernel.outside_events`. Exposures have it only for a metric with `about: request`."""
+    """As in `unit_metrics.kernel.outside_events`. An exposure has that of its `userRequestId`."""
 
     def __post_init__(self) -> None:
         for name, column in vars(self).items():

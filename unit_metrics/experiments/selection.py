@@ -49,7 +49,7 @@ def open_experiment(
     open_engine: OpenEngine = LocalEngine,
     progress: Progress = no_progress,
 ) -> Iterator[tuple[SnapshotReader, FlagExperiment]]:
-    """Yield a reader and the experiment with this key, or of the newest one.
+    """Yield a reader and the experiment with this key, or the newest one.
 
     `flag` has all files of one flag. `newer` is a flag file that no worker has read yet. Raises UnknownExperiment.
     """

@@ -29,6 +29,18 @@ class HistoryUse(NamedTuple):
     unused: UnusedHistory | None = None
 
 
+class _ValueRange(NamedTuple):
+    """The histories of a metric, or of one part of a ratio."""
+
+    lowest: float
+    highest_ordinary: float
+    highest: float
+
+    @property
+    def outlier_factor(self) -> float:
+        return self.highest / (abs(self.highest_ordinary) or 1)
+
+
 def choose_history_use(sampler: MetricSampler, metric: Metric | RatioMetric, histories: UnitHistories) -> HistoryUse:
     """Use a history if that is fair and helps. `sampler` is the metric's own.
 
@@ -48,7 +60,8 @@ def choose_history_use(sampler: MetricSampler, metric: Metric | RatioMetric, his
         return HistoryUse(second_reading=adjusted if is_wanted else None, unused=unused)
     if adjusted.control.adjustment:
         return HistoryUse(adjusts=is_wanted)
-    is_declared = is_stated or (is_wanted and any(history.is_imported for history in found))
+    is_imported = any(history.is_imported for history in found)
+    is_declared = is_stated or (is_wanted and is_imported)
     return HistoryUse(unused=_find_reason(sampler, adjusted) if is_declared else None)
 
 
@@ -58,18 +71,18 @@ def _find_reason(sampler: MetricSampler, pair: SamplePair) -> UnusedHistory:
         return UnusedHistory("few_units")
     tallies = sampler.cohort.summarise_both(_tally_histories, sampler.values)
     shares = np.array([0, _ORDINARY_SHARE, 1])
-    ranges = [None if tally is None else tally.quantiles(shares).tolist() for tally in tallies]
+    ranges = [None if tally is None else _ValueRange(*tally.quantiles(shares).tolist()) for tally in tallies]
     known = [*filter(None, ranges)]
     if not known:
         return UnusedHistory("absent")
-    if all(lowest == highest for lowest, _, highest in known):
+    if all(values.lowest == values.highest for values in known):
         return UnusedHistory("constant")
 
-    limits = [np.inf if quantiles is None else quantiles[1] for quantiles in ranges]
+    limits = [np.inf if values is None else values.highest_ordinary for values in ranges]
     capped = partial(_cap_histories, read_values=sampler.values, limits=limits)
     if replace(sampler, values=capped, uses_history=True).pair().control.adjustment:
-        _, _, largest = max(known, key=lambda quantiles: quantiles[2] / (abs(quantiles[1]) or 1))
-        return UnusedHistory("outliers", largest=largest)
+        most_extreme = max(known, key=lambda values: values.outlier_factor)
+        return UnusedHistory("outliers", largest=most_extreme.highest)
     return UnusedHistory("weak")
 
 

@@ -163,11 +163,11 @@ def _source_records(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> li
         adds_to_value &= readings.value != 0
     values, positions = readings.value[adds_to_value], readings.position[adds_to_value]
     if (picks := traits.reduction.picks) and len(values):
-        positions = positions[
-            [{"first": 0, "last": -1, "min": int(values.argmin()), "max": int(values.argmax())}[picks]]
-        ]
+        picked = {"first": 0, "last": -1, "min": int(values.argmin()), "max": int(values.argmax())}[picks]
+        positions = positions[[picked]]
 
-    of_kind = [row for row in rows if row["kind"] == metric.reads and row["fate"] != "refused"]
+    accepted = (row for row in rows if row["fate"] != "refused")  # a refused row has no generation, so no position
+    of_kind = [row for row in accepted if row["kind"] == metric.reads]
     counted = {*positions.tolist()}
     own_rows = (row for row in of_kind if position_of(row["generation"], row["offset"]) in counted)
     return [msgspec.convert(row, RecordOfUnit).place for row in own_rows]
