@@ -60,6 +60,12 @@ def correct(  # noqa: PLR0913, PLR0917 - the options of one command
             "--set", metavar="FIELD=VALUE", help="Set a number or boolean; an empty value removes it; repeatable."
         ),
     ] = None,
+    renames: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--rename", metavar="OLD=NEW", help="Rename a number or boolean, as in amount_usd=amount; repeatable."
+        ),
+    ] = None,
     why: Annotated[str, typer.Option(metavar="TEXT", help="Why the numbers were wrong, for the history.")] = "",
     undo: Annotated[bool, typer.Option("--undo", help="Take back these changes in the selected outcomes.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the count and the totals.")] = False,
@@ -69,7 +75,7 @@ def correct(  # noqa: PLR0913, PLR0917 - the options of one command
 
     No number is scaled twice. Exits 4 if some outcomes cannot be corrected.
     """
-    changes = parse_changes(scales or (), assignments or ())
+    changes = parse_changes(scales or (), assignments or (), renames or ())
     if not event and any(change.action == "set" and change.number is not None for change in changes):
         raise SettingsError("--set would add its field to outcomes of every name; choose some with --event")
     why = safe_text(why.strip())

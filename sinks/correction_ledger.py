@@ -21,13 +21,19 @@ _PLANNED: Final = ".planned.json"
 _SENT: Final = ".sent.json"
 
 
-class NumberChange(msgspec.Struct, frozen=True):
+class NumberChange(msgspec.Struct, frozen=True, omit_defaults=True):
     """A change of one field of outcomes."""
 
-    action: Literal["scale", "set"]
+    action: Literal["scale", "set", "rename"]
     field: str
     number: float | None
     """The factor, or the new value. None removes the field."""
+    new_name: str | None = None
+    """For `rename`: the field that gets the value."""
+
+    @property
+    def written_field(self) -> str:
+        return self.new_name or self.field
 
 
 class CorrectionCommand(msgspec.Struct, frozen=True):

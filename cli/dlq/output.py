@@ -268,7 +268,7 @@ def _correction_json(entry: CorrectionEntry) -> dict[str, Any]:
     changed: dict[str, dict[str, str]] = {}
     for change in command.changes:
         number = "" if change.number is None else repr(change.number).removesuffix(".0")
-        changed.setdefault(change.action, {})[change.field] = number
+        changed.setdefault(change.action, {})[change.field] = change.new_name or number
 
     options = []
     for name, criterion in (command.selection | changed).items():

@@ -1,8 +1,9 @@
-"""Parses the options `--scale` and `--set`, and applies them to the numbers of an outcome. Pure."""
+"""Parses the options `--scale`, `--set` and `--rename`, and applies them to the numbers of an outcome. Pure."""
 
 import math
 from collections.abc import Iterable
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -22,16 +23,28 @@ _LISTED_FIELDS: Final = frozenset(filter(None, (call_field(info.alias) for info 
 """The totals of a call outcome that its listed calls have too."""
 
 
-def parse_changes(scales: Iterable[str], assignments: Iterable[str]) -> tuple[NumberChange, ...]:
-    """Parse --scale and --set. Raises SettingsError for invalid syntax, or for a field that holds no number."""
+def parse_changes(
+    scales: Iterable[str], assignments: Iterable[str], renames: Iterable[str] = ()
+) -> tuple[NumberChange, ...]:
+    """Parse the options. Raises SettingsError for invalid syntax, or for a field that holds no number.
+
+    Renames come last. So `--scale cents=0.01 --rename cents=amount` spares the outcomes that always had `amount`.
+    """
     changes = [*map(_parse_scale, scales), *map(_parse_assignment, assignments)]
-    if not changes:
+    name_changes = sorted(map(_parse_rename, renames), key=attrgetter("field"))
+    if not changes and not name_changes:
         raise SettingsError("nothing to correct; add a change, such as --scale estimatedCost=0.01 or --set solved=true")
 
     fields = [change.field for change in changes]
     if repeated := next((field for field in fields if fields.count(field) > 1), None):
         raise SettingsError(f"{repeated} is changed twice; give each field one --scale or --set")
-    return tuple(sorted(changes, key=lambda change: change.field))
+    old_names = [change.field for change in name_changes]
+    if repeated := next((field for field in old_names if old_names.count(field) > 1), None):
+        raise SettingsError(f"{repeated} is renamed twice; give each field one --rename")
+    for change in name_changes:
+        if change.new_name in {*fields, *old_names}:
+            raise SettingsError(f"{change.new_name} is a new name, and is changed too; change {change.field} instead")
+    return (*sorted(changes, key=attrgetter("field")), *name_changes)
 
 
 def apply_changes(outcome: OutcomeFields, changes: Iterable[NumberChange]) -> OutcomeFields:
@@ -42,6 +55,12 @@ def apply_changes(outcome: OutcomeFields, changes: Iterable[NumberChange]) -> Ou
     corrected = dict(outcome)
     for change in changes:
         names = _find_spellings(change.field, tuple(corrected))
+        if change.new_name:
+            if not names or _find_spellings(change.new_name, tuple(corrected)):
+                continue  # a rename overwrites nothing
+            corrected[change.new_name] = corrected[names[0]]
+            corrected.pop(UNREADABLE_PREFIX + change.new_name, None)
+
         if CALLS_FIELD in corrected and change.field in _LISTED_FIELDS:
             total = corrected[names[0]] if names else None
             corrected[CALLS_FIELD] = _change_calls(corrected[CALLS_FIELD], change, total)
@@ -110,6 +129,14 @@ def _parse_assignment(text: str) -> NumberChange:
     if value and number is None:
         raise SettingsError(f"--set {text[:80]!r} has no number; write a number, true, false, or nothing to remove it")
     return NumberChange("set", field, number)
+
+
+def _parse_rename(text: str) -> NumberChange:
+    field, new_name = _split("--rename", text, "amount_usd=amount")
+    new_name, _ = _split("--rename", f"{new_name}=", "amount_usd=amount") if new_name else (field, "")
+    if new_name == field:
+        raise SettingsError(f"--rename {text[:80]!r} has no other name; write it as --rename amount_usd=amount")
+    return NumberChange("rename", field, None, new_name)
 
 
 def _split(option: str, text: str, example: str) -> tuple[str, str]:

@@ -103,8 +103,10 @@ class CorrectionJudge:
         return CorrectionDecision(outcome.obstacle) if outcome.obstacle and decision.code == "send" else decision
 
     def _change(self, current: OutcomeFields, earlier: _EarlierChanges) -> CorrectionDecision:
-        scaled = {change.field: change for change in earlier.in_force if change.action == "scale"}
-        changes = [change for change in self._changes if change.action == "set" or scaled.get(change.field) != change]
+        scaled = _find_factors(earlier.in_force)
+        changes = [
+            change for change in self._changes if change.action != "scale" or scaled.get(change.field) != change.number
+        ]
         if any(change.action == "scale" and change.field in scaled for change in changes):
             return CorrectionDecision("scaled")
 
@@ -150,10 +152,23 @@ class CorrectionJudge:
         return [(number, batch) for number, bits, batch in in_block if bits >> offset % BLOCK_SIZE & 1]
 
 
+def _find_factors(in_force: Iterable[NumberChange]) -> dict[str, float | None]:
+    """Return the factor by which each field is scaled. A number keeps its factor under a new name."""
+    factors: dict[str, float | None] = {}
+    for change in in_force:
+        if change.action == "scale":
+            factors[change.field] = change.number
+        elif change.new_name:
+            factors.pop(change.new_name, None)
+            if change.field in factors:
+                factors[change.new_name] = factors[change.field]
+    return factors
+
+
 def _after_command(earlier: _EarlierChanges, changes: Sequence[NumberChange], *, is_undo: bool) -> _EarlierChanges:
     """Return the changes after one more command. That command has skipped the scalings that were in force."""
     if not is_undo:
-        changes = [change for change in changes if change.action == "set" or change not in earlier.in_force]
+        changes = [change for change in changes if change.action != "scale" or change not in earlier.in_force]
     others = [change for change in earlier.in_force if change not in changes]
     replaced = [change for change in earlier.replaced if change not in changes]
     return _EarlierChanges(earlier.source, others if is_undo else [*others, *changes], replaced)

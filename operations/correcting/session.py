@@ -97,7 +97,7 @@ class CorrectionSession:
             cache(lambda batch: batch.ends.is_before(stored_until)),
             is_undo=self._command.is_undo,
         )
-        summary = CorrectionSummary([change.field for change in self._command.changes])
+        summary = CorrectionSummary([*dict.fromkeys(change.written_field for change in self._command.changes)])
         done = 0
         for batch in outcomes.batches(_BATCH_OUTCOMES):
             progress(done, len(outcomes))

@@ -1,4 +1,4 @@
-"""`--scale` and `--set` change an outcome's numbers, and its listed calls follow."""
+"""`--scale`, `--set` and `--rename` change an outcome's numbers, and its listed calls follow."""
 
 import msgspec
 import pytest
@@ -68,3 +68,32 @@ def test_listed_calls_follow_their_total(total, costs, scale, assign, expected):
 def test_a_wrong_change_is_refused(scale, assign, message):
     with pytest.raises(SettingsError, match=message):
         parse_changes(scale, assign)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "expected"),
+    [
+        ({"time_ms": 5}, {"latencyMs": 5}),
+        ({"time_ms": 5, "evidence.unreadable.latencyMs": 1}, {"latencyMs": 5}),
+        ({"time_ms": 5, "latency_ms": 7}, {"time_ms": 5, "latency_ms": 7}),
+        ({"other": 5}, {"other": 5}),
+    ],
+)
+def test_a_rename_overwrites_no_number(outcome, expected):
+    assert apply_changes(outcome, parse_changes((), (), ["time_ms=latency_ms"])) == expected
+
+
+@pytest.mark.parametrize(
+    ("scale", "renames", "message"),
+    [
+        ([], ["a="], "has no other name"),
+        ([], ["latency_ms=latencyMs"], "has no other name"),
+        ([], ["a=unitId"], "cannot change unitId"),
+        ([], ["a=b", "a=c"], "a is renamed twice"),
+        ([], ["a=b", "b=a"], "b is a new name, and is changed too"),
+        (["b=0.01"], ["a=b"], "b is a new name, and is changed too; change a instead"),
+    ],
+)
+def test_a_wrong_rename_is_refused(scale, renames, message):
+    with pytest.raises(SettingsError, match=message):
+        parse_changes(scale, (), renames)

@@ -54,14 +54,14 @@ class Scene:
         writer.read("outcome", self._records()[writer.partition.next_offsets["outcomes"] :], at_end=True)
         self.lab.checkpoint(writer, close=close, everything=close)
 
-    def session(self, scale=CENTS, assign=None, *, undo=False, hours=(10, 11), **criteria):
+    def session(self, scale=CENTS, assign=None, rename=None, *, undo=False, hours=(10, 11), **criteria):
         since, until = (MIDNIGHT + round(hour * HOUR) for hour in hours)
         return CorrectionSession(
             Settings(lake=self.root, max_future="10000d"),
             self,
             ContractBook(self.lab.contracts),
             OutcomeSelection(since, until, **criteria),
-            parse_changes([scale] if scale else [], [assign] if assign else []),
+            parse_changes([scale] if scale else [], [assign] if assign else [], [rename] if rename else []),
             is_undo=undo,
         )
 
@@ -382,3 +382,22 @@ def test_a_misspelt_field_is_refused(scene):
     scene.publish(paid("a"))
     with pytest.raises(SettingsError, match="did you mean cost"):
         scene.correct("costs=0.01")
+
+
+def test_a_rename_can_be_repeated_and_undone(scene):
+    scene.publish(paid("a", 10), paid("b", None, usd=20), paid("c", 30, usd=7), unit_event("d", 10.5, usd=40))
+    assert scene.correct(None, rename="usd=cost") == {"send": 2, "unchanged": 2}
+    assert [(total["before"], total["after"]) for total in scene.summary["totals"]] == [(0, 40), (0, 20)]
+    assert scene.correct(None, rename="usd=cost") == {"done": 2, "unchanged": 2}
+    assert scene.costs() == [10, 20, 30, 40]
+
+    assert scene.correct(None, rename="usd=cost", undo=True) == {"send": 2, "unchanged": 2}
+    assert scene.costs() == [10, None, 30, None]
+
+
+def test_a_renamed_number_is_not_scaled_twice(scene):
+    scene.publish(paid("a", 10), paid("b", None, cents=2000))
+    assert scene.correct("cents=0.01", rename="cents=cost") == {"send": 1, "unchanged": 1}
+    assert scene.correct("cents=0.01", rename="cents=cost") == {"done": 1, "unchanged": 1}
+    assert scene.correct("cost=0.01") == {"send": 1, "unchanged": 1}
+    assert scene.costs() == [0.1, 20]
