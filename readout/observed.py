@@ -586,6 +586,8 @@ class EarlyTraffic:
     last: datetime
     is_recent: bool
     """Whether the last exposure is from the flag's last day of traffic."""
+    counted_since: datetime | None = None
+    """The start of the days that the readout has read, if it has skipped earlier days."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

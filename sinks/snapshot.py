@@ -279,6 +279,8 @@ def snapshot_of_all_flags(
     since, until = span
     is_outside = (pc.field("min_event_time") >= until) | (pc.field("max_event_time") < since)
     is_wanted = pc.field("table").isin([*tables]) & ~pc.coalesce(is_outside, pc.scalar(value=False))
+    # `during` would drop the old days of `events` too, but a year has thousands of such files.
+    is_wanted &= (pc.field("table") != "events") | _is_since(max(since - DAY - snapshot.fact_window, 0))
     try:
         files = _as_files(_list_files(storage, snapshot.manifests).filter(is_wanted))
     except FileNotFoundError:

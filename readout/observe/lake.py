@@ -124,7 +124,7 @@ def _observe_experiment(
         late_severities=find_late_severities(experiment),
         high_passes=find_high_passes(experiment),
         is_superseded=experiment.span.until != ALL_TIME.until,
-        experiments=[*timeline.list_experiments(experiment, reader.flag.snapshot.time_limits[1])],
+        experiments=[*timeline.list_experiments(experiment, reader.flag.snapshot)],
         imported=metadata.imported,
     )
     if contract.control is None or not contract.all_metrics:

@@ -7,6 +7,7 @@ from itertools import takewhile
 from typing import Final
 
 from contracts.durations import DAY, Duration, Instant
+from contracts.flag_files.fields import State
 from contracts.flags import Contract
 from contracts.times import MIN_TIME
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -82,7 +83,12 @@ class ExperimentCalendar:
 
 def cleanup_start(contract: Contract) -> Instant:
     """Return when the state `cleanup` begins, if it is the last state; otherwise `ALL_TIME.until`."""
-    return next((since for state, since in contract.states[-1:] if state == "cleanup"), ALL_TIME.until)
+    return start_of_last_state(contract, "cleanup")
+
+
+def start_of_last_state(contract: Contract, state: State) -> Instant:
+    """Return when a state begins, if it is the last state; otherwise `ALL_TIME.until`."""
+    return next((since for name, since in contract.states[-1:] if name == state), ALL_TIME.until)
 
 
 def look_back(contract: Contract) -> Duration:

@@ -130,13 +130,18 @@ class FlagExperiment:
         has_successor = self.calendar.span_of(self.contract.experiment_key).until != ALL_TIME.until
         return has_successor and self.covered.until != ALL_TIME.until
 
+    @property
+    def skipped_until(self) -> Instant | None:
+        """The end of the experiment's own early days that were not read, as those of control alone; None if all were."""
+        return self.covered.since if self.covered.since > self.span.since else None
+
     @cached_property
     def is_since_start(self) -> Booleans:
-        """Which rows of the traffic are from the experiment's start or later.
+        """Which rows of the traffic are from the experiment's start or later, and after its skipped days.
 
         Only these rows may decide anything about its units, because it varies how many earlier days are read.
         """
-        return self.traffic.last >= self.span.since
+        return self.traffic.last >= (self.skipped_until or self.span.since)
 
     def stops_of(self, variation: str, burst: float) -> list[TimeSpan]:
         """Return the spans in which a variation got no traffic while another variation did, as after a rollback.
@@ -293,7 +298,7 @@ class FlagExperiment:
     def candidates(self) -> Iterator[str]:
         """Yield the variations to compare with control, which have either an allocation or actual traffic."""
         rollback = self.contract.flag.rollback
-        is_live = self.span.contains(self.traffic.last)
+        is_live = self.span.contains(self.traffic.last) & self.is_since_start
         for name in self.contract.variations:
             has_calls = (self.traffic.is_variation(name) & is_live).any()
             if self.allocations:
@@ -345,8 +350,9 @@ class FlagExperiment:
         earlier = [version.contract for version in self.versions[: self._position(contract)]]
         others = [previous for previous in earlier if _is_other_experiment(previous, contract)]
         used = self.traffic.extent(_read_under(self.traffic, others))
-        if used is None:
-            return ALL_TIME.since
+        if used is None:  # the previous experiment had no calls, or its days were skipped
+            declared_start = self.calendar.span_of(contract.experiment_key).since
+            return declared_start if declared_start <= self.covered.since else ALL_TIME.since
         # If the file was edited late, its own states say when the experiment began.
         inherited = {since for other in others for _, since in other.states}
         declared = [since for _, since in contract.states if since > used.since and since not in inherited]

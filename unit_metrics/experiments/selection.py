@@ -3,6 +3,10 @@
 These are the experiment's own days, and the metric windows of its last units. The newest experiment also needs the
 flag's latest traffic. For example, a readout of the 10th of 52 weekly releases reads week 10, and most of week 11.
 
+An event is a copy if its ID was used within the longest metric window before it, so the days begin that long before
+the first live state. Those that belong to the previous experiment are read only if they share IDs with this one. A
+year of control alone before a test is skipped, and so is a year in the state `decision` after it.
+
 A finished experiment *closes* after `CORRECTION_PERIOD` and a metric window, or after the last correction of its
 outcomes. Later versions are left out, also if a selected file has them, so that neither the files' layout, later
 traffic nor the next experiment changes its result.
@@ -20,13 +24,15 @@ import pyarrow as pa
 
 from contracts.durations import DAY, HOUR, Duration, Instant
 from contracts.flags import Contract
-from sinks.committing.contract_store import releases_of
-from sinks.snapshot import LakeSnapshot
+from contracts.times import MAX_TIME
+from sinks.committing.contract_store import planned_flag, releases_of
+from sinks.snapshot import LakeSnapshot, longest_window_of
 from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
-from unit_metrics.experiments.calendar import RECENT, ExperimentCalendar, cleanup_start
+from unit_metrics.experiments.calendar import RECENT, ExperimentCalendar, cleanup_start, start_of_last_state
 from unit_metrics.experiments.experiment import FlagExperiment, newest_contract
 from unit_metrics.experiments.late_corrections import find_last_correction
+from unit_metrics.experiments.reused_ids import has_reused_ids
 from unit_metrics.experiments.survey import FlagSurvey
 from unit_metrics.experiments.traffic import TrafficQuery
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -54,7 +60,7 @@ def open_experiment(
     `flag` has all files of one flag. `newer` is a flag file that no worker has read yet. Raises UnknownExperiment.
     """
     calendar = _read_calendar(flag, newer)
-    days = _ExperimentDays.estimate(calendar, key, flag.snapshot)
+    days = _ExperimentDays.estimate(calendar, key, flag).with_reused_ids(flag)
 
     with open_engine() as engine:
         while True:
@@ -87,7 +93,7 @@ def open_present(
 
 def count_experiment_rows(flag: LakePart) -> int:
     """Estimate from the manifests how many rows a readout of the newest experiment reads."""
-    days = _ExperimentDays.estimate(_read_calendar(flag, None), None, flag.snapshot)
+    days = _ExperimentDays.estimate(_read_calendar(flag, None), None, flag)
     return flag.snapshot.during(days.selection).rows
 
 
@@ -124,6 +130,8 @@ class _ExperimentDays:
     calendar: ExperimentCalendar
     contract: Contract
     snapshot: LakeSnapshot
+    needed_since: Instant
+    """The experiment's earlier traffic decides nothing."""
     ended_at: Instant
     """When `cleanup` or the next experiment began, whichever was first; `ALL_TIME.until` if neither has."""
     margin_before: Duration
@@ -132,15 +140,19 @@ class _ExperimentDays:
     corrected_until: Instant = 0
 
     @classmethod
-    def estimate(cls, calendar: ExperimentCalendar, experiment: str | None, snapshot: LakeSnapshot) -> Self:
+    def estimate(cls, calendar: ExperimentCalendar, experiment: str | None, flag: LakePart) -> Self:
         contract = newest_contract(calendar.versions, experiment)
         ended_at = min(cleanup_start(contract), calendar.span_of(contract.experiment_key).until)
-        return cls(calendar, contract, snapshot, ended_at, FIRST_MARGIN, max(FIRST_MARGIN, CORRECTION_PERIOD))
+        margin_after = max(FIRST_MARGIN, CORRECTION_PERIOD)
+        return cls(
+            calendar, contract, flag.snapshot, _needed_since(contract, flag), ended_at, FIRST_MARGIN, margin_after
+        )
 
     @property
     def covered(self) -> TimeSpan:
         """The span in which all calls are read with their metric windows. It is open where nothing is skipped."""
-        since = self._declared.since - self.margin_before
+        first_day = (self.needed_since - self.margin_before) // DAY * DAY
+        since = max(self._declared.since - self.margin_before, first_day)
         if since <= self.snapshot.time_limits[0]:
             since = ALL_TIME.since
 
@@ -160,12 +172,21 @@ class _ExperimentDays:
             spans = [TimeSpan(since, until + self._window), self._latest]
         return TimeSelection(spans, self.with_later_versions, self._closed_at)
 
+    def with_reused_ids(self, flag: LakePart) -> Self:
+        """Return an estimate with a whole metric window of the previous experiment, if this one reuses its IDs."""
+        start = max(self._declared.since, _live_since(self.contract, self.snapshot))
+        window = longest_window_of(self.contract)
+        skipped = TimeSpan(max(start - window, 0), self.covered.since)
+        if not skipped.length or not has_reused_ids(flag, skipped, start, min(start + window, self._read_until)):
+            return self
+        return replace(self, margin_before=self._declared.since - skipped.since)
+
     def with_late_corrections(self, flag: LakePart) -> Self:
         """Return an estimate that reaches to the last correction of the experiment's outcomes.
 
         The days before that correction are needed too, since a later use of the same ID would be its original.
         """
-        if self._closed_at is None:
+        if self._closed_at is None and self.covered.until == ALL_TIME.until:
             return self
         last_correction = find_last_correction(flag, TimeSpan(self.covered.since, self._earliest_close))
         return self if last_correction is None else replace(self, corrected_until=last_correction + 1)
@@ -191,19 +212,43 @@ class _ExperimentDays:
         return None
 
     def _shows_start(self, experiment: FlagExperiment) -> bool:
-        """Return whether an earlier experiment had calls in the margin before the declared start."""
+        """Return whether an earlier experiment had calls in the margin before the declared start.
+
+        If that start is in the skipped days, no earlier experiment may have calls in the days that were read.
+        """
         if self.covered.since == ALL_TIME.since:
             return True
+        earlier = self.calendar.before(self.contract.experiment_key)
         margin = TimeSpan(self.covered.since, self._declared.since)
-        return experiment.has_calls_under(self.calendar.before(self.contract.experiment_key), margin)
+        if not margin.length:
+            return not experiment.has_calls_under(earlier, self.covered)
+        return experiment.has_calls_under(earlier, margin)
 
     def _shows_end(self, experiment: FlagExperiment) -> bool:
         """Return whether a later experiment has taken over in the margin after the declared end."""
         if self.covered.until == ALL_TIME.until or self._finished_at:
             return True
+        if self._decided_at:
+            return self._shows_last_calls(experiment, self._decided_at)
         margin = TimeSpan(self._declared.until, self.covered.until)
         has_successor = experiment.has_calls_under(self.calendar.after(self.contract.experiment_key), margin)
         return has_successor and experiment.span.until <= margin.until
+
+    def _shows_last_calls(self, experiment: FlagExperiment, decided_at: Instant) -> bool:
+        """Return whether each variation has stopped soon after the decision, or still runs.
+
+        The checks of recent traffic look at the last days in which both variations ran.
+        """
+        traffic = experiment.traffic
+        unclear = TimeSpan(decided_at + self.margin_after // 2, self.snapshot.time_limits[1] - DAY)
+        last_calls = [traffic.last[traffic.is_variation(name)].max(initial=0) for name in self.contract.variations]
+        return not any(unclear.since <= time < unclear.until for time in last_calls)
+
+    @property
+    def _decided_at(self) -> Instant | None:
+        """When the state `decision` began, if the newest experiment is still in it."""
+        since = start_of_last_state(self.contract, "decision")
+        return since if since < self.ended_at == ALL_TIME.until else None
 
     @property
     def _declared(self) -> TimeSpan:
@@ -223,11 +268,13 @@ class _ExperimentDays:
 
     @property
     def _earliest_close(self) -> Instant:
-        return self.ended_at + CORRECTION_PERIOD + self._window
+        return (self._decided_at or self.ended_at) + CORRECTION_PERIOD + self._window
 
     @property
     def _read_until(self) -> Instant:
         """The end of the experiment's days: its close, or the end of the search for its successor's first calls."""
+        if self._decided_at:
+            return max(self._decided_at + self.margin_after + self._window, self.corrected_until)
         if self._closed_at is None:
             return ALL_TIME.until
         declared_end = self._finished_at or self._declared.until
@@ -244,8 +291,31 @@ class _ExperimentDays:
 
     @property
     def _latest(self) -> TimeSpan:
-        """The flag's latest traffic."""
-        return TimeSpan(self.snapshot.time_limits[1] - RECENT, ALL_TIME.until)
+        """The flag's latest traffic. In the state `decision` it is still judged, so its copies must be found too."""
+        for_copies = longest_window_of(self.contract) if self._decided_at else 0
+        return TimeSpan(self.snapshot.time_limits[1] - RECENT - for_copies, ALL_TIME.until)
+
+
+def _live_since(contract: Contract, snapshot: LakeSnapshot) -> Instant:
+    """Return when the first live state began; if it has not, the time of the flag's last events."""
+    return min(contract.live_since, snapshot.time_limits[1])
+
+
+def _needed_since(contract: Contract, flag: LakePart) -> Instant:
+    """Return from when an experiment's own traffic may have copies of its events, or belong to its units' history.
+
+    A release plan starts a candidate by itself only if no user has ever had it, so that takes all days.
+    """
+    if contract.live_since == MAX_TIME and _starts_by_itself(flag):
+        return ALL_TIME.since
+    return _live_since(contract, flag.snapshot) - max(longest_window_of(contract), contract.history_us, RECENT)
+
+
+def _starts_by_itself(flag: LakePart) -> bool:
+    storage = open_storage(flag.location)
+    releases = releases_of(storage, flag.snapshot.contracts[0].flag_key)
+    planned = planned_flag(storage, releases[-1]) if releases else None
+    return planned is not None and planned.next_stage in planned.plan.automatic
 
 
 def _read_calendar(flag: LakePart, newer: Contract | None) -> ExperimentCalendar:

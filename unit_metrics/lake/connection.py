@@ -31,7 +31,7 @@ from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.files.session import open_database
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.lake.absent_values import AbsentValues, unjoined_in_views
-from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
+from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets, without_old_events
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.lazy import dataset_by_flag
@@ -319,7 +319,9 @@ def _open_events_reader(connection: duckdb.DuckDBPyConnection, source: LakeSourc
     def open_events_of(flags: frozenset[str]) -> OpenEvents:
         snapshot = source.snapshot.with_files_of(flags)
         read = partial(DecidedOffsets.query, snapshot=snapshot)
-        read_decided = partial(query_snapshot_tables, source.location, snapshot, DECIDED_TABLES, read)
+        read_decided = partial(
+            query_snapshot_tables, source.location, without_old_events(snapshot), DECIDED_TABLES, read
+        )
         return OpenEvents(storage, snapshot, read_decided, {})
 
     return open_events_of

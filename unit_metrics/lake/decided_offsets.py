@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import Final, NamedTuple, Self
 
 import duckdb
@@ -14,6 +15,7 @@ from sinks.formats.arrays import Booleans, Integers, is_run_start, number_distin
 from sinks.formats.positions import offsets_by_log
 from sinks.query_streams import stream_batches
 from sinks.snapshot import LakeSnapshot
+from sinks.time_selection import event_times_of
 from unit_metrics.lake.batches import BATCH_ROWS
 
 DECIDED_TABLES: Final = ("events", "unjoined")
@@ -79,6 +81,17 @@ class DecidedOffsets:
 
     def contains(self, log: PartitionLog, offsets: Integers) -> Booleans:
         return self._bitmaps[log].contains(offsets) if log in self._bitmaps else np.zeros(len(offsets), bool)
+
+
+def without_old_events(snapshot: LakeSnapshot) -> LakeSnapshot:
+    """Leave out the files of `events` that `DecidedOffsets.query` would open only to skip their rows."""
+    first_time = min((segment.min_event_time for _, segment in snapshot.segments), default=0)
+    files = [
+        file
+        for file in snapshot.files
+        if file.table != "events" or event_times_of(file, snapshot.fact_window)[1] >= first_time
+    ]
+    return replace(snapshot, files=files)
 
 
 def _first_offset(snapshot: LakeSnapshot) -> int:

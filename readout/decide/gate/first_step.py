@@ -8,7 +8,7 @@ from contracts.releases.commands import command
 from contracts.text.formatting import count_of
 from contracts.times import to_microseconds
 from readout.decide.explain.gate_words import ask_for_result, headline, summary
-from readout.format import moment
+from readout.format import day, moment
 from readout.observed import EarlyTraffic, ObservedRelease
 from readout.result import NextStep
 
@@ -79,4 +79,5 @@ def _start_of_first_stage(contract: Contract, observed: ObservedRelease) -> Next
 def _describe_early_traffic(traffic: EarlyTraffic) -> str:
     exposures = count_of(traffic.exposures, "exposure")
     last_time = moment(traffic.last)
-    return f"{traffic.variation} has had {exposures} before the first live state, the last on {last_time} UTC."
+    period = f"between {day(traffic.counted_since)} and" if traffic.counted_since else "before"
+    return f"{traffic.variation} has had {exposures} {period} the first live state, the last on {last_time} UTC."

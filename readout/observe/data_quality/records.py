@@ -65,13 +65,15 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
     experiment = population.experiment
     traffic = population.experiment.traffic
     calls_by_place = Counter[str]()
-    for time, calls in zip(traffic.first.tolist(), traffic.calls.tolist(), strict=True):
+    is_read = traffic.last >= experiment.covered.since
+    for time, calls in zip(traffic.first[is_read].tolist(), traffic.calls[is_read].tolist(), strict=True):
         calls_by_place[population.explain_no_entry(time)] += calls
     if experiment.covered != ALL_TIME:  # only some of those calls were read
         del calls_by_place["in another experiment"]
     if calls_by_place:
         places = join_names(f"{count_of(count, 'exposure')} {place}" for place, count in calls_by_place.items())
-        yield f"Not counted: {places}."
+        period = f" since {day(to_datetime(experiment.skipped_until))}" if experiment.skipped_until else ""
+        yield f"Not counted{period}: {places}."
 
     reasons = Counter[str]()
     letters = MissingLetters(population).count(population.reader, [ALL_TIME])

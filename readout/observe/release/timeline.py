@@ -19,6 +19,8 @@ from readout.format import join_names, moment, to_second
 from readout.observe.metadata import FlagMetadata
 from readout.observe.release.timeline_steps import read_steps
 from readout.result import ExperimentRow, ReleaseTimeline, TimelineMilestone
+from sinks.committing.first_windows import merge_first_windows
+from sinks.snapshot import LakeSnapshot
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.experiments.selection import FIRST_MARGIN
@@ -112,10 +114,11 @@ def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
             )
 
 
-def list_experiments(experiment: FlagExperiment, last_event: Instant) -> Iterator[ExperimentRow]:
+def list_experiments(experiment: FlagExperiment, flag: LakeSnapshot) -> Iterator[ExperimentRow]:
     """Yield the experiments of the flag, oldest first. Flag files give the times that lie outside of the survey.
 
-    The survey of a past experiment lacks the flag's latest calls, so the newest experiment lasts until `last_event`.
+    The survey of a past experiment lacks the flag's latest calls, so the newest experiment lasts until the flag's last
+    event. The manifests have the first call of the days that the experiment itself has skipped.
     """
     covered = experiment.covered
     for key, start in experiment.calendar.starts.items():
@@ -123,10 +126,19 @@ def list_experiments(experiment: FlagExperiment, last_event: Instant) -> Iterato
         if covered != ALL_TIME:
             declared = TimeSpan(start, experiment.calendar.span_of(key).until)
             if experiment.lacks_latest_calls and declared.until == ALL_TIME.until:
-                declared = TimeSpan(start, last_event + 1)
+                declared = TimeSpan(start, flag.time_limits[1] + 1)
             used = _complete_span(used, declared, covered) if declared.length else used
+        if used and experiment.skipped_until and key == experiment.contract.experiment_key:
+            used = TimeSpan(_first_call(experiment, flag) or used.since, used.until)
         since, until = (to_second(to_datetime(time)) for time in used) if used else (None, None)
         yield ExperimentRow(key=key, from_=since, until=until)
+
+
+def _first_call(experiment: FlagExperiment, flag: LakeSnapshot) -> Instant | None:
+    """Return when the first fact of an experiment began; None if the manifests do not say."""
+    first_windows = merge_first_windows(manifest.first_windows for manifest in flag.manifests) or {}
+    versions = {version.contract.version for version in experiment.experiment_versions}
+    return min((time for version, time in first_windows.items() if version in versions), default=None)
 
 
 def _span_of_calls(experiment: FlagExperiment) -> TimeSpan | None:

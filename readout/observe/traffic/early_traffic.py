@@ -44,7 +44,9 @@ def find_early_traffic(
 
     explained_until = to_microseconds(last_step.since) + PROPAGATION if last_step and last_step.since else 0
     before_live = TimeSpan(explained_until, contract.live_since).intersection(experiment.span)
-    is_early = before_live.contains(traffic.last)
+    is_early = before_live.contains(traffic.last) & experiment.is_since_start
+    skipped_until = experiment.skipped_until or 0
+    counted_since = to_datetime(skipped_until) if skipped_until > explained_until else None
     # A flag that is used again may have had no calls for a month. Then its new flag file is the last sign of life.
     last_activity = max(int(traffic.last.max(initial=0)), experiment.calendar.changed_at.get(contract.version, 0))
 
@@ -54,7 +56,7 @@ def find_early_traffic(
         if extent and has_eligible_users(reader, experiment, name, extent):
             is_recent = last_activity - extent.until < DAY
             last_call = to_datetime(extent.until - 1)  # `until` is exclusive
-            yield EarlyTraffic(name, int(traffic.calls[rows].sum()), last_call, is_recent)
+            yield EarlyTraffic(name, int(traffic.calls[rows].sum()), last_call, is_recent, counted_since)
 
 
 def has_eligible_users(reader: SnapshotReader, experiment: FlagExperiment, variation: str, span: TimeSpan) -> bool:

@@ -1,0 +1,140 @@
+"""A readout skips the long times before and after a test. That changes nothing but its timeline."""
+
+import msgspec
+import pytest
+
+from contracts.durations import DAY
+from readout.decide.readout import readout
+from readout.observe.lake import observe_snapshot
+from tests.support.flag_services.splits import FLAGS
+from tests.support.readout.releases import COST, SOLVED, Play, at, row, said, split
+from tests.support.rehearsal import Rehearsal
+from unit_metrics.experiments import selection
+from unit_metrics.views import read_experiment
+
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+
+LONG_WINDOW = {
+    "metrics": {"solved": SOLVED, "cost": COST | {"window": "20d", "minimumWindow": "1h"}},
+    "factWindow": "1h",
+}
+
+
+def read(play):
+    """Return the readout, and the days of the files that it has selected."""
+
+    def of(reader, experiment):
+        result = readout(observe_snapshot(reader, experiment, at(play.now)).release)
+        return result, {file.name.split("/")[2] for file in reader.whole.snapshot.files}
+
+    play.work()
+    return read_experiment(play.root, "route", of)
+
+
+def figures(result):
+    decoder = msgspec.json.Decoder(float_hook=lambda text: round(float(text), 6))
+    times_of_others = {"experiments": result.experiments[-1].from_ if len(result.experiments) == 1 else None}
+    return decoder.decode(msgspec.json.encode(result)) | {"timeline": None} | times_of_others
+
+
+def assert_as_with_all_days(play, monkeypatch):
+    """Return the readout, and the number of days that it has skipped."""
+    result, days = read(play)
+    with monkeypatch.context() as patch:
+        patch.setattr(selection, "FIRST_MARGIN", 1_000 * DAY)
+        expected, all_days = read(play)
+    assert figures(result) == figures(expected)
+    return result, len(all_days - days)
+
+
+def test_the_months_of_control_alone_before_a_first_test_are_skipped(tmp_path, monkeypatch):
+    play = Play(tmp_path, states=[("ab", 60)])
+    play.traffic(0, 60, 120, split(0))
+    play.traffic(60, 64, 400, gain=0.3)
+
+    result, skipped = assert_as_with_all_days(play, monkeypatch)
+    assert skipped > 40
+    assert result.experiments[0].from_ == at(0)
+    assert result.timeline.days[0].at == at(45)
+
+
+def test_the_note_on_early_exposures_names_its_period(tmp_path):
+    play = Play(tmp_path, states=[("offline", 0), ("ab", 60)])
+    for day in (1, 44.9, 50, 51):
+        play.call(day, f"early{day}", "candidate")
+    play.traffic(60, 62, 40)
+
+    assert f"2 exposures between {at(45):%-d %B} and the first live state" in said(read(play)[0])
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+@pytest.mark.parametrize("reused", ["eventId", "userRequestId", None])
+def test_an_id_from_weeks_before_the_test_counts_as_in_the_whole_lake(tmp_path, monkeypatch, is_first, reused):
+    play = Play(tmp_path, states=[("ab", 40)] if is_first else [("ab", 0)], **LONG_WINDOW)
+
+    def serve(since, until, rate):
+        for number, (day, _, _) in enumerate(play.units(since, until, 120)):
+            ids = {reused: "always the same"} if reused and number % 3 else {}
+            ran = ids if reused == "userRequestId" else None
+            play.call(day, f"user{number}", ("control", "candidate")[number % 2], rate, ran=ran, **ids)
+
+    play.traffic(0, 40, 80)
+    serve(25, 28, 0.1)
+    if not is_first:
+        play.edit(day=40, key="second", states=[("ab", 40)])
+    serve(40, 43, 0.9)
+
+    _, skipped = assert_as_with_all_days(play, monkeypatch)
+    assert (skipped > 30) == (not is_first and not reused)
+    assert skipped > 10
+
+
+def test_a_later_experiment_that_waited_for_months_skips_them(tmp_path, monkeypatch):
+    play = Play(tmp_path)
+    play.traffic(0, 5, 40)
+    play.edit(day=5, key="second", states=[("offline", 5), ("ab", 65)], prompt="p2")
+    play.traffic(5, 65, 120, split(0))
+    play.traffic(65, 68, 200)
+
+    assert assert_as_with_all_days(play, monkeypatch)[1] > 40
+
+
+@pytest.mark.parametrize(
+    ("share", "later_share", "is_skipped"),
+    [(1, 1, True), (0.5, 0.5, True), (0, 0, True), (0.5, 1, False), (1, 0, False)],
+)
+def test_the_months_in_the_state_decision_are_skipped_unless_a_variation_stopped(
+    tmp_path, monkeypatch, share, later_share, is_skipped
+):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 4)])
+    play.traffic(0, 4, 400, gain=0.3)
+    play.traffic(4, 40, 400, split(share), gain=0.3)
+    play.traffic(40, 60, 300, split(later_share), gain=-0.3)
+
+    assert (assert_as_with_all_days(play, monkeypatch)[1] > 30) == is_skipped
+
+
+def test_a_late_correction_of_a_test_that_was_left_in_decision_counts(tmp_path, monkeypatch):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 4)], **LONG_WINDOW)
+    play.traffic(0, 4, 100)
+    play.call(3.9, "corrected", "control", eventId="task")
+    play.traffic(4, 80, 160, split(1))
+    before = row(read(play)[0], "cost").control_value
+    play.send("outcomes", 20, "corrected", "control", event="done", eventId="task", cost=90, **{"evidence.version": 1})
+
+    result, skipped = assert_as_with_all_days(play, monkeypatch)
+    assert row(result, "cost").control_value > before + 1
+    assert skipped > 20
+
+
+@pytest.mark.parametrize("automatic", ["canary", "ab"])
+def test_a_plan_that_starts_by_itself_knows_of_any_earlier_exposure(tmp_path, automatic):
+    with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
+        release = Rehearsal(tmp_path, flag, f"canary: 5%, test: 14d, automatic: [{automatic}]")
+        release.expose([1], "candidate")
+        for _ in range(10):
+            release.serve(hours=6 * 24, users=3)
+
+        result = release.readout()
+        assert not result.release.next_stage.is_automatic
+        assert ("have had candidate before" in result.release.next_stage.because) == (automatic == "canary")
