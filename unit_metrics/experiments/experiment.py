@@ -132,7 +132,7 @@ class FlagExperiment:
 
     @property
     def skipped_until(self) -> Instant | None:
-        """The end of the experiment's own early days that were not read, as those of control alone; None if all were."""
+        """The end of the early days that were not read, such as months of control alone; None if all were read."""
         return self.covered.since if self.covered.since > self.span.since else None
 
     @cached_property
