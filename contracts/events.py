@@ -137,6 +137,8 @@ class ListedCall(BaseModel):
     input_tokens: float | None = Field(None, description="All input tokens, including cached tokens.")
     cached_input_tokens: float | None = Field(None, description="The input tokens that were read from a cache.")
     output_tokens: float | None = Field(None, description="All output tokens, including reasoning.")
+    cache_write_tokens: float | None = Field(None, description="The input tokens that were written to a cache.")
+    reasoning_tokens: float | None = Field(None, description="The output tokens that the model spent on reasoning.")
     estimated_cost: float | None = Field(None, description="What the call cost.")
     repeats: Name | None = Field(
         None,

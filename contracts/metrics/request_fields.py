@@ -8,6 +8,8 @@ from contracts.metrics.aggregates import Aggregate, aggregate_traits
 LATENCY_FIELD: Final = "latencyMs"
 COST_FIELD: Final = "estimatedCost"
 TOKEN_FIELDS: Final = ("inputTokens", "outputTokens")
+TOKEN_PART_FIELDS: Final = ("cachedInputTokens", "cacheWriteTokens", "reasoningTokens")
+"""Parts of the input and output tokens."""
 FAULT_FIELDS: Final = ("refused", "filtered", "truncated", "empty")
 """The boolean fields that make an answer unusable."""
 
@@ -29,13 +31,13 @@ _STEP_RULES: Final[Mapping[str, StepRule]] = {
     **dict.fromkeys(FAULT_FIELDS, "last"),
 }
 
-CALL_FIELDS: Final = (*_STEP_RULES, "timeToFirstTokenMs", "cachedInputTokens", "hedged")
+CALL_FIELDS: Final = (*_STEP_RULES, "timeToFirstTokenMs", *TOKEN_PART_FIELDS, "hedged")
 """All standard fields of a call outcome. `contracts.wire.spellings` has their other spellings."""
 
 
 def is_usage(field: str | None) -> bool:
     """Return whether a field of the call outcome adds up, as a cost does."""
-    return _STEP_RULES.get(field or "") == "add" or field == "cachedInputTokens"
+    return _STEP_RULES.get(field or "") == "add" or field in TOKEN_PART_FIELDS
 
 
 def step_rule_of(field: str | None, aggregate: Aggregate) -> StepRule | None:

@@ -20,7 +20,7 @@ from pydantic import ConfigDict, TypeAdapter, ValidationError
 from pydantic_core import from_json
 
 from contracts.durations import Instant
-from contracts.events import MODELS, Event, ListedCalls, Outcome
+from contracts.events import MODELS, Event, ListedCall, ListedCalls, Outcome
 from contracts.times import UNSET_TIMES, epoch_time, format_time
 from contracts.wire.columns import Kind
 from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH, MAX_NUMBER
@@ -43,6 +43,7 @@ _MAX_EXACT_INT: Final = 2**53  # doubles skip whole numbers beyond it
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 _YES_OR_NO: Final = {"": None, "1": True, "0": False, **_BOOLEANS}
+_CALL_KEYS: Final = frozenset(info.alias for info in ListedCall.model_fields.values())
 _LISTED_CALLS: Final = TypeAdapter[ListedCalls | None](ListedCalls | None, config=ConfigDict(defer_build=True))
 
 
@@ -323,7 +324,14 @@ def _read_segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
 
 
 def _read_listed_calls(value: Json, odd: list[OddField]) -> Json:
-    """Ignore the whole list if any part is unreadable. The outcome's totals then stand, so no cost is lost."""
+    """Drop unknown keys, which may hold a prompt. Ignore the whole list if any other part is unreadable.
+
+    The outcome's totals then stand, so no cost is lost.
+    """
+    if isinstance(value, list) and all(isinstance(call, dict) for call in value):
+        unknown = {key for call in value for key in call} - _CALL_KEYS
+        odd += [OddField(f"{CALLS_FIELD}.{key}", "not a field of listed calls") for key in sorted(unknown)]
+        value = [{key: part for key, part in call.items() if key in _CALL_KEYS} for call in value]
     try:
         _LISTED_CALLS.validate_python(value, strict=True)
     except ValidationError:

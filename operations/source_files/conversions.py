@@ -161,7 +161,7 @@ def _to_attributes(value: object) -> object:
 
 
 def _to_listed_calls(value: object) -> object:
-    """Copy a list only if workers can read it, so that no other field, such as a prompt, is published."""
+    """Copy only what workers can read of a list, so that no other field, such as a prompt, is published."""
     elements = elements_of(value)
     if not all(isinstance(element, Mapping) for element in elements):
         return _WRONG_TYPE
@@ -169,7 +169,8 @@ def _to_listed_calls(value: object) -> object:
         {name: _to_scalar(part) for name, part in element.items() if name != TYPE_FIELD and part not in (None, "")}
         for element in elements
     ]
-    return _WRONG_TYPE if FIELD_READERS["outcome"][CALLS_FIELD](calls, []) is None else calls
+    readable = FIELD_READERS["outcome"][CALLS_FIELD](calls, [])
+    return _WRONG_TYPE if readable is None else readable
 
 
 def _multiply(factor: float, convert: Converter, value: object) -> object:

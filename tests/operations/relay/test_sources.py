@@ -338,7 +338,7 @@ def test_the_registry_client_supports_authentication_and_tls(server, tmp_path, u
     [
         ({"evidence.calls": "steps"}, {"steps": [{"model": "a", "helper": None}]}, [{"model": "a"}]),
         ({"evidence.calls": "steps"}, {"steps": '[{"inputTokens": 3}]'}, [{"inputTokens": 3}]),
-        ({"evidence.calls": "steps"}, {"steps": [{"model": "a", "prompt": "a secret"}]}, None),
+        ({"evidence.calls": "steps"}, {"steps": [{"model": "a", "prompt": "a secret"}]}, [{"model": "a"}]),
         ({"evidence.calls": "steps"}, {"steps": ["a secret"]}, None),
         ({"wait": {"from": "end", "minus": "start"}}, {"end": "5", "start": 1.5}, 3.5),
         ({"wait": {"from": "end", "minus": "start"}}, {"end": 5}, None),

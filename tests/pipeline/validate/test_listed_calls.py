@@ -1,4 +1,4 @@
-"""A call outcome's list of calls is stored whole, or ignored whole."""
+"""A call outcome's list of calls is stored without its unknown keys, or ignored whole."""
 
 import json
 
@@ -17,7 +17,7 @@ from tests.support.pipeline.records import BOOK, NOON, record
 CALLS = [
     {"model": "embedder", "helper": True, "inputTokens": 50, "estimatedCost": 0.001},
     {"model": "gpt-5", "ending": "failed", "errorType": "RateLimitError", "startMs": 3, "latencyMs": 12.5},
-    {"inputTokens": 40, "cachedInputTokens": 30, "outputTokens": 4},
+    {"inputTokens": 40, "cachedInputTokens": 30, "outputTokens": 4, "cacheWriteTokens": 5, "reasoningTokens": 3},
 ]
 
 
@@ -45,8 +45,6 @@ def test_a_list_is_stored(calls, fields):
     "calls",
     [
         CALLS[:1] * (MAX_LISTED_CALLS + 1),
-        [*CALLS, {"cost": 1}],
-        [{"prompt": "a secret"}],
         [{"ending": "stop"}],
         [{"estimatedCost": "1"}],
         [{"estimatedCost": True}],
@@ -63,6 +61,14 @@ def test_an_unreadable_list_is_ignored_and_the_totals_stay(calls):
     [row] = batch.events.to_pylist()
     assert (row["listed_calls"], dict(row["values"])["estimatedCost"]) == (None, 3)
     assert [field for _, _, field in batch.count_odd_fields()] == ["evidence.calls"]
+
+
+def test_only_an_unknown_key_is_dropped():
+    batch = decode([*CALLS, {"model": "a", "cost": 1, "prompt": "a secret"}])
+    [row] = batch.events.to_pylist()
+    [replayed] = values_without_ignored_text(pa.Table.from_batches([batch.events])).to_pylist()
+    assert json.loads(row["listed_calls"]) == json.loads(replayed)["evidence.calls"] == [*CALLS, {"model": "a"}]
+    assert [field for _, _, field in batch.count_odd_fields()] == ["evidence.calls.cost", "evidence.calls.prompt"]
 
 
 @pytest.mark.parametrize("book", [None, BOOK], ids=["any flag", "our flags"])
