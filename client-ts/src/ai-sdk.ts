@@ -2,7 +2,7 @@
 
 import { subscribe } from "node:diagnostics_channel";
 import { errorType } from "./errors.ts";
-import { readFees } from "./fees.ts";
+import { isGrounded, readFees, readTokens } from "./fees.ts";
 import type { Reply, Role } from "./reply.ts";
 import type { Request } from "./request.ts";
 
@@ -16,22 +16,23 @@ interface Part {
   providerExecuted?: boolean;
   modelId?: string;
   error?: unknown;
-  response?: { modelId?: string; body?: { service_tier?: string } };
+  rawValue?: { usage?: unknown };
+  response?: { modelId?: string; body?: { service_tier?: string; usage?: unknown } };
   finishReason?: { unified?: string; raw?: string };
   providerMetadata?: ByProvider;
   usage?: {
     inputTokens?: { total?: number; cacheRead?: number; cacheWrite?: number };
-    outputTokens?: { total?: number };
+    outputTokens?: { total?: number; reasoning?: number };
     raw?: unknown;
   };
 }
 
 /** The options or metadata of a call, under a key such as `openai`, `azure` or `vertex`. */
-type ByProvider = Record<string, { serviceTier?: unknown; groundingMetadata?: unknown } | undefined>;
+type ByProvider = Record<string, { serviceTier?: unknown; groundingMetadata?: unknown; cost?: unknown } | undefined>;
 
 interface Call {
-  params: { abortSignal?: AbortSignal; providerOptions?: ByProvider };
-  model: { modelId: string };
+  params: { abortSignal?: AbortSignal; providerOptions?: ByProvider; includeRawChunks?: boolean };
+  model: { modelId: string; provider?: string; doStream?(params: never): PromiseLike<unknown> };
 }
 
 type StreamEnd = "closed" | "cancelled" | "broken";
@@ -91,7 +92,10 @@ export class AiSdk {
         const running = this.#traced.get(request);
         const releaseStreamText = [...(running ?? [])].at(-1);
         const release = this.#holdStep(request, role, signal);
-        const [result, reply] = await attempt(request, role, call, call.doStream).catch((error) => {
+        const addsRawChunks = !call.params.includeRawChunks && hidesBill(call.model);
+        const withRawChunks = () => call.model.doStream?.({ ...call.params, includeRawChunks: true } as never);
+        const send = addsRawChunks ? (withRawChunks as typeof call.doStream) : call.doStream;
+        const [result, reply] = await attempt(request, role, call, send).catch((error) => {
           release(error?.isRetryable);
           throw error;
         });
@@ -104,7 +108,7 @@ export class AiSdk {
             releaseStreamText();
           }
         };
-        return { ...result, stream: observe(result.stream, request, reply, onEnd) };
+        return { ...result, stream: observe(result.stream, request, reply, onEnd, addsRawChunks) };
       },
     };
   }
@@ -138,7 +142,7 @@ async function attempt<T>(request: Request, role: Role, call: Call, send: () => 
   try {
     const result = await request.awaitModel(send());
     const reply = request.add(role, beganAt);
-    reply.usage.model = call.model.modelId;
+    reply.usage.model = reply.triedModel = call.model.modelId;
     reply.askedTier = tierIn(call.params.providerOptions);
     return [result, reply];
   } catch (error) {
@@ -147,18 +151,36 @@ async function attempt<T>(request: Request, role: Role, call: Call, send: () => 
   }
 }
 
-function observe(stream: ReadableStream, request: Request, reply: Reply, onEnd: (end: StreamEnd) => void) {
+/** Returns whether only the raw chunks have a gateway's cost, or audio tokens. They would slow all other streams. */
+function hidesBill({ provider, modelId }: Call["model"]): boolean {
+  return Boolean(provider?.endsWith(".chat")) && /\/|audio/.test(modelId);
+}
+
+function observe(
+  stream: ReadableStream,
+  request: Request,
+  reply: Reply,
+  onEnd: (end: StreamEnd) => void,
+  dropsRawChunks: boolean,
+) {
   const reader = stream.getReader();
+  const nextWithoutRaw = async () => {
+    let next = await reader.read();
+    for (; next.value?.type === "raw"; next = await reader.read()) read(next.value, reply);
+    return next;
+  };
   let wasCancelled = false;
   return new ReadableStream({
     async pull(controller) {
-      const { done, value } = await request.awaitModel(reader.read()).catch((error) => {
-        request.noteActivity();
-        reply.endedAt = performance.now();
-        reply.errorType ??= errorType(error);
-        onEnd("broken");
-        throw error;
-      });
+      const { done, value } = await request
+        .awaitModel(dropsRawChunks ? nextWithoutRaw() : reader.read())
+        .catch((error) => {
+          request.noteActivity();
+          reply.endedAt = performance.now();
+          reply.errorType ??= errorType(error);
+          onEnd("broken");
+          throw error;
+        });
       if (wasCancelled) return;
       if (!reply.isComplete) reply.endedAt = performance.now();
       if (!done) read(value, reply);
@@ -192,6 +214,7 @@ function read(part: Part, reply: Reply): void {
   reply.isIntermediate ||= type === "tool-input-start";
   if (type === "error") reply.fail(errorType(part.error));
   if (delta) reply.noteOutput();
+  if (isChatUsage(part.rawValue?.usage)) reply.report = part.rawValue?.usage;
   if (!finishReason?.unified) {
     if (finishReason || type === "finish") reply.finishUnread(); // from another version of the SDK
     return;
@@ -210,13 +233,32 @@ function read(part: Part, reply: Reply): void {
     outputTokens: usage?.outputTokens?.total,
     cacheReadTokens: usage?.inputTokens?.cacheRead,
     cacheWriteTokens: usage?.inputTokens?.cacheWrite,
+    reasoningTokens: usage?.outputTokens?.reasoning,
     serviceTier: tierIn(providerMetadata) ?? response?.body?.service_tier,
   });
-  readFees(usage?.raw, reply);
-  for (const metadata of Object.values(providerMetadata ?? {})) {
-    const grounding = metadata?.groundingMetadata as { webSearchQueries?: string[] } | undefined;
-    if (grounding?.webSearchQueries?.length) reply.unlistedFee = "grounding";
+  readBill(part, reply);
+}
+
+function readBill({ response, usage, providerMetadata = {} }: Part, reply: Reply): void {
+  // The SDK's `raw` lacks the fields that it does not know, such as a gateway's cost.
+  const sent = response?.body?.usage ?? reply.report;
+  const report = isChatUsage(sent) ? sent : usage?.raw;
+  const tokens = isChatUsage(report) ? readTokens(report) : undefined;
+  if (tokens) {
+    reply.usage.outputTokens = Math.max(reply.usage.outputTokens ?? 0, tokens.outputTokens ?? 0);
+    for (const name of ["cacheReadTokens", "cacheWriteTokens", "reasoningTokens"] as const)
+      reply.usage[name] ||= tokens[name];
   }
+  readFees(report, reply);
+
+  const gatewayCost = Number.parseFloat(String(providerMetadata.gateway?.cost));
+  if (gatewayCost > 0) reply.usage.cost = gatewayCost; // 0 if the service has its own key at the provider
+  if (Object.values(providerMetadata).some((metadata) => isGrounded(metadata?.groundingMetadata)))
+    reply.unlistedFee = "grounding";
+}
+
+function isChatUsage(report: unknown): boolean {
+  return typeof (report as { prompt_tokens?: unknown } | undefined)?.prompt_tokens === "number";
 }
 
 function tierIn(byProvider: ByProvider = {}): string | undefined {

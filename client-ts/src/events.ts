@@ -24,6 +24,8 @@ export interface EventOptions extends RequestNames {
   at?: Date;
   /** With an ID, an event that is recorded twice counts once. */
   eventId?: Id;
+  /** Short labels, such as a thumb's reason; never a user's comment. Those of the assignment take precedence. */
+  attributes?: Attributes;
 }
 
 export interface OutcomeOptions extends EventOptions {
@@ -103,7 +105,11 @@ export function outcome(
 ): Message {
   const values = Object.entries(metrics ?? {}).filter(([name, value]) => optional(report, () => isMetric(name, value)));
   const valid = validOptions(options, report);
-  const fields = { ...Object.fromEntries(values), ...versionField(options?.version, valid), ...markField(options) };
+  const fields = {
+    ...Object.fromEntries(values),
+    ...versionField(options?.version, valid),
+    ...attributesField(unit, options, report),
+  };
   return encode("outcome", unit, event, { ...valid, eventId: valid.eventId ?? newId }, fields, report);
 }
 
@@ -118,7 +124,7 @@ export function unassignedRequest(
   unitId: string,
   ran: Exposure,
   measured: Measurements,
-  options: EventOptions & { attributes: Attributes },
+  options: EventOptions,
   report: Report,
 ): Message {
   const attributes = Object.assign(attributeTexts(options.attributes, report), routeAttributes(ran));
@@ -155,8 +161,13 @@ function versionField(version: number | undefined, { eventId, at }: EventOptions
   return { "evidence.version": version };
 }
 
-function markField(options: EventOptions): object {
-  return options?.[UNASSIGNED] ? { attributes: { "evidence.unassigned": "true" } } : {};
+/** Returns the attributes of an outcome or guardrail that has more than those of its assignment. */
+function attributesField(unit: Assignment | Id, options: EventOptions, report: Report): object {
+  const own = attributeTexts(options?.attributes, report);
+  if (options?.[UNASSIGNED]) own["evidence.unassigned"] = "true";
+  if (!unlessEmpty(own)) return {};
+  const assigned = typeof unit === "object" ? attributeTexts(unit.attributes, () => {}) : {}; // `encode` reports these
+  return { attributes: { ...own, ...assigned } };
 }
 
 /** Names the route that has answered a request without an assignment. */
@@ -196,7 +207,7 @@ export function guardrail(
     value,
     severity,
     confirmed: isConfirmedValid ? confirmed : undefined,
-    ...markField(options),
+    ...attributesField(unit, options, report),
   };
   const valid = validOptions(options, report);
   return encode("guardrail", unit, "ai_guardrail", { ...valid, eventId: valid.eventId ?? newId }, fields, report);
@@ -232,6 +243,10 @@ function encode(
 
 function attributeTexts(attributes: Attributes, report: Report): Record<string, string> {
   const texts: Record<string, string> = {};
+  if (typeof (attributes ?? {}) !== "object" || Array.isArray(attributes)) {
+    report("attributes should map names to strings");
+    return texts;
+  }
   for (const [name, value] of Object.entries(attributes ?? {})) {
     const attribute = isValue(value, Number.MAX_VALUE) ? String(value) : idText(value);
     if (typeof attribute === "string") texts[name] = attribute;

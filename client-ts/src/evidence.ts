@@ -21,8 +21,8 @@ import { checkOptions, warnOnce } from "./warnings.ts";
 
 const FLUSH_MS = 10_000;
 const LONGEST_POLL_MS = 500;
-const EVENT_OPTIONS = ["at", "eventId", "userRequestId", "traceId"];
-const RUN_OPTIONS = ["unitId", "model", "attributes", "traceId", "userRequestId", "allowEmpty"];
+const EVENT_OPTIONS = ["at", "eventId", "userRequestId", "traceId", "attributes"];
+const RUN_OPTIONS = ["unitId", "model", "promptVersion", "attributes", "traceId", "userRequestId", "allowEmpty"];
 
 export interface EvidenceOptions {
   /** Your own prices, which take precedence over the list prices. */
@@ -41,6 +41,8 @@ export interface RunOptions {
   unitId?: Id;
   /** The model of a failed call, unless an assignment promises one. */
   model?: string;
+  /** The version that runs, so that a failed call has it too. It replaces the version that an assignment promises. */
+  promptVersion?: string;
   /** They describe the request. An assignment's own attributes take precedence. */
   attributes?: events.Attributes;
   traceId?: Id;
@@ -100,6 +102,8 @@ export class Evidence {
     checkOptions("evidence.run()", options, RUN_OPTIONS);
     const promised = promisedRoute(assignments);
     promised.modelRoute ??= events.optionalText(options.model, "model", this.#reportOdd);
+    const promptVersion = events.optionalText(options.promptVersion, "promptVersion", this.#reportOdd);
+    if (promptVersion) promised.promptVersion = promptVersion;
     const undecided = assignments.length ? takeUndecided() : [];
     const request: Request = new Request(promised, Boolean(options.allowEmpty), () => {
       this.#open.delete(request);
@@ -109,6 +113,7 @@ export class Evidence {
       const missing = assignments.filter((assignment) => !assignment).length;
       if (missing) this.#recordUndecided(undecided.length < missing ? [] : undecided, request);
     });
+    request.promptVersion = promptVersion;
     const ids = new RunIds(this.#requestIds, request, assignments, options, this.#reportOdd);
     if (assignments.some(Boolean)) request.nesting.noteAssignment();
     this.#open.add(request);

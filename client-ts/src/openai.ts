@@ -1,7 +1,7 @@
 /** Measures what the openai package returns: chat completions, completions and responses, whole or streamed. */
 
 import { errorType, finishReason } from "./errors.ts";
-import { readFees } from "./fees.ts";
+import { billedTool, readFees, readTokens } from "./fees.ts";
 import type { Reply, Role } from "./reply.ts";
 import type { Request } from "./request.ts";
 
@@ -10,8 +10,8 @@ type Json = any;
 
 /** Calls of tools that the service runs itself, before it calls the model again. */
 const OWN_TOOL = /^((function|custom_tool|computer|local_shell|shell|apply_patch)_call|mcp_approval_request)$/;
-/** Tools whose fees are not in the reported usage. */
-const BILLED_TOOL = /^(code_interpreter|file_search|image_generation)_call$/;
+/** The output items that stand for a tool. Only a shell that the provider hosts has its output among them. */
+const TOOL_ITEM = /_call$|^shell_call_output$/;
 /** How the `system_fingerprint` of Ollama, vLLM and llama.cpp begins. No vendor bills their calls. */
 const OWN_SERVER = /^(fp_ollama|vllm-|b\d+-)/;
 /** What the model and its provider do on the way to an answer. */
@@ -315,7 +315,7 @@ function isOpenAi(body: Json): boolean {
   return hasMessage || hasAny(choice, "finish_reason") || typeof body.usage?.prompt_tokens === "number";
 }
 
-/** Of Anthropic's messages, only the model and the tokens are read. Its tool runner is a stream of such messages. */
+/** Of Anthropic's messages, only the model and the bill are read. Its tool runner is a stream of such messages. */
 function isAnthropicMessage(body: Json): boolean {
   return body?.type === "message" && typeof body.usage?.input_tokens === "number";
 }
@@ -351,6 +351,7 @@ function read(item: Json, reply: Reply): void {
     if (body.object === "response") readOutput(body, reply);
     if (body.usage) readUsage(body.usage, reply);
     else if (body.timings) readTimings(body.timings, reply);
+    if (!isRecognised) readServerTools(body, reply);
   } catch {
     // Fields in an unexpected format stay unknown; the service must still get its response.
   }
@@ -369,13 +370,20 @@ function readChoice(choice: Json, reply: Reply): void {
   reply.noteNativeReason(choice.native_finish_reason ?? provider_specific_fields?.native_finish_reason);
 }
 
-function readOutput({ status, output, incomplete_details }: Json, reply: Reply): void {
+function readOutput({ status, output, incomplete_details, tool_usage }: Json, reply: Reply): void {
   if (status === "queued" || status === "in_progress") return;
   readContent(output, reply);
   const isSearch = ({ type, action }: Json) => type === "web_search_call" && (action?.type ?? "search") === "search";
-  reply.extras.web_searches = output?.filter(isSearch).length;
-  reply.unlistedFee = output?.find(({ type }: Json) => BILLED_TOOL.test(type))?.type;
+  // One item may stand for several billed searches, or for none.
+  reply.extras.web_searches = tool_usage?.web_search?.num_requests ?? output?.filter(isSearch).length;
+  const types: string[] = output?.map(({ type }: Json) => type) ?? [];
+  reply.unlistedFee ??= billedTool(types.filter((type) => TOOL_ITEM.test(type)));
   reply.finish(incomplete_details?.reason ?? status);
+}
+
+function readServerTools({ content }: Json, reply: Reply): void {
+  const uses = content?.filter(({ type }: Json) => type === "server_tool_use") ?? [];
+  reply.unlistedFee ??= billedTool(uses.map(({ name }: Json) => name));
 }
 
 /** Reads a text, or a list of typed blocks. */
@@ -400,16 +408,8 @@ function readTimings({ cache_n = 0, prompt_n = 0, predicted_n }: Json, reply: Re
 }
 
 function readUsage(usage: Json, reply: Reply): void {
-  const { cache_read_input_tokens: cacheReads, cache_creation_input_tokens: cacheWrites } = usage;
-  const inputTokens = usage.prompt_tokens ?? usage.input_tokens + (cacheReads ?? 0) + (cacheWrites ?? 0); // Anthropic's are apart
-  const outputTokens = usage.completion_tokens ?? usage.output_tokens ?? 0; // embeddings have none
-  if (!inputTokens && !outputTokens) return; // gateways fill in zeros if the provider reports nothing
-  const details = usage.prompt_tokens_details ?? usage.input_tokens_details;
-  Object.assign(reply.usage, {
-    inputTokens,
-    outputTokens: Math.max(outputTokens, usage.total_tokens - inputTokens || 0), // some count reasoning only in the total
-    cacheReadTokens: details?.cached_tokens || cacheReads || undefined,
-    cacheWriteTokens: details?.cache_write_tokens || cacheWrites || undefined,
-  });
+  const tokens = readTokens(usage);
+  if (!tokens) return;
+  Object.assign(reply.usage, tokens);
   readFees(usage, reply);
 }

@@ -1,7 +1,8 @@
 /** The cost of a model call. List prices are from the optional package @pydantic/genai-prices, which works offline. */
 
 import { createRequire } from "node:module";
-import { formatOf, hasSpecialCounts } from "./fees.ts";
+import { errorType } from "./errors.ts";
+import { formatOf, furtherCounts } from "./fees.ts";
 import { type Calculate, type Counts, Rates } from "./rates.ts";
 import type { Reply, Usage } from "./reply.ts";
 import { warnOnce } from "./warnings.ts";
@@ -28,6 +29,13 @@ const OWN_MODELS = [
 /** A repository, a size or a quantisation. Anybody may host these, so only a prefix such as `groq/` gives a price. */
 const OPEN_WEIGHTS = [/\/[^/]*[A-Z][^/]*$|\dB\b/, /deepseek.*\db\b|gguf|awq|gptq|fp8|q\d_/i];
 
+/** OpenAI's search models have a fee per call, which the price list lacks. */
+const SEARCH_MODEL = /gpt-.*-search-/;
+/** The counts that are known to have a much higher rate than text. */
+const DEAR_COUNT = /audio|ttl_12h/i;
+/** What Anthropic adds to the price of tokens for `inference_geo: "us"`. */
+const US_SURCHARGE = 0.1;
+
 export class Pricing {
   readonly #ownPrices?: Prices;
   readonly #library = loadListPrices();
@@ -48,11 +56,20 @@ export class Pricing {
         warnOnce(`a call of ${model} has no cost, because it reports no usage; in a stream, set include_usage`);
       return undefined;
     }
+    const usage = { ...reply.usage, model, inputTokens, outputTokens };
     try {
-      const usage = { ...reply.usage, model, inputTokens, outputTokens };
-      return this.#ownPrices?.(usage) ?? this.#listPrice(usage, reply);
+      const ownCost = this.#ownPrices?.({ ...usage });
+      if (ownCost !== undefined && ownCost !== null) return ownCost;
+    } catch (error) {
+      // A list price would hide that the service has other rates.
+      const warning = `a call of ${model} has no cost, because the function in the option prices has thrown`;
+      warnOnce(`${warning} ${error}`, `${warning} ${errorType(error)}`);
+      return undefined;
+    }
+    try {
+      return this.#listPrice(usage, reply);
     } catch {
-      return undefined; // a failing price list leaves the other metrics intact
+      return noPrice(model, "its usage"); // a failing price list leaves the other metrics intact
     }
   }
 
@@ -69,31 +86,55 @@ export class Pricing {
       );
       return undefined;
     }
-    const listing = reply.unlistedFee ? undefined : this.#listingOf(usage.model, priceContext(reply));
-    const { input_tokens, output_tokens, cache_read_tokens, cache_write_tokens, ...others } = listing
-      ? this.#countsOf(reply.report, listing.provider)
-      : ({} as Counts);
+    const fee = reply.unlistedFee ?? (SEARCH_MODEL.test(usage.model) ? "its search" : undefined);
+    if (fee) return noPrice(usage.model, fee);
+    const listing = this.#listingOf(soldAs(usage.model, reply), priceContext(reply));
+    if (!listing) return noPrice(usage.model, "the model or its service tier");
+
+    const [parsed, unread] = this.#readFurtherCounts(reply.report, listing.provider);
+    const dear = unread.find((name) => DEAR_COUNT.test(name));
+    if (dear) return noPrice(usage.model, dear);
+    for (const name of unread)
+      warnOnce(`list prices ignore the count ${name}; if it is billed, pass the option prices`);
+
+    const { input_tokens, output_tokens, cache_read_tokens, cache_write_tokens, ...others } = parsed;
     const tokens = {
       input_tokens: usage.inputTokens,
       output_tokens: usage.outputTokens,
-      cache_read_tokens: cache_read_tokens || usage.cacheReadTokens || 0,
-      cache_write_tokens: cache_write_tokens || usage.cacheWriteTokens || 0,
+      cache_read_tokens: usage.cacheReadTokens || cache_read_tokens || 0,
+      cache_write_tokens: usage.cacheWriteTokens || cache_write_tokens || 0,
     };
-    const price = listing?.rates.price(tokens, { ...others, ...reply.extras });
-    if (price) return price;
-    const unlisted = reply.unlistedFee ?? "the model or its service tier";
-    warnOnce(`a call of ${usage.model} has no cost, because ${unlisted} has no list price; pass the option prices`);
-    return undefined;
+    const reasoning = Math.min(usage.reasoningTokens || others.output_reasoning_tokens || 0, usage.outputTokens);
+    const extras = { ...others, ...reply.extras, output_reasoning_tokens: reasoning };
+    const price = listing.rates.price(tokens, extras);
+    if (!price) return noPrice(usage.model, "the model or its web search");
+    if (!reply.isPinnedToUs) return price;
+    return price + US_SURCHARGE * (listing.rates.price(tokens, { ...extras, web_searches: 0 }) ?? 0);
   }
 
-  /** Reads a usage with genai-prices. A provider with OpenAI's API may count differently, so its own parser comes first. */
-  #countsOf(report: unknown, seller: Provider): Counts {
-    const format = hasSpecialCounts(report) && formatOf(report);
-    if (!format) return {};
+  /**
+   * Returns what genai-prices reads in a usage with further counts, and the names of the counts that it does not read.
+   *
+   * A provider with OpenAI's API may have counts of its own, so its own parser comes first.
+   */
+  #readFurtherCounts(report: unknown, seller: Provider): [parsed: Counts, unread: string[]] {
+    const names = furtherCounts(report);
+    const format = names.length ? formatOf(report) : undefined;
+    if (!format) return [{}, names];
     const [providerId, flavor, root] = format;
     const hasOwnParser = providerId === "openai" && seller.extractors?.some(({ api_flavor }) => api_flavor === flavor);
     const provider = hasOwnParser ? seller : this.#library?.findProvider({ providerId });
-    return (provider && this.#library?.extractUsage(provider, { [root]: report }, flavor).usage) ?? {};
+    if (!provider) return [{}, names];
+
+    const mappings = provider.extractors?.find(({ api_flavor }) => api_flavor === flavor)?.mappings ?? [];
+    const read = mappings.map(({ path }) =>
+      [path]
+        .flat()
+        .filter((step) => typeof step === "string")
+        .join("."),
+    );
+    const parsed = this.#library?.extractUsage(provider, { [root]: report }, flavor).usage ?? {};
+    return [parsed, names.filter((name) => !read.includes(name))];
   }
 
   #listingOf(model: string, context: PriceContext): Listing | undefined {
@@ -120,6 +161,20 @@ export class Pricing {
     }
     return undefined;
   }
+}
+
+function noPrice(model: string, part: string): undefined {
+  warnOnce(`a call of ${model} has no cost, because ${part} has no list price; pass the option prices`);
+}
+
+/** Returns the name that decides the price. On Bedrock, Claude's response omits the region that its route names. */
+function soldAs(model: string, { id, triedModel = "" }: Reply): string {
+  const isFromBedrock = id?.startsWith("msg_bdrk_");
+  if (isFromBedrock === false || BEDROCK_ID.test(model)) return model;
+  if (triedModel.includes(model) && BEDROCK_ID.test(triedModel.replace(/.*\//, ""))) return triedModel;
+  if (isFromBedrock)
+    warnOnce(`a call of ${model} on Bedrock has the global price; for a region's price, name its profile as the route`);
+  return model;
 }
 
 /** Returns the options that change a call's rates. A tier that was asked for, but not confirmed, has no price. */
@@ -157,7 +212,7 @@ function loadListPrices(): Calculator | undefined {
 type PriceContext = Record<string, string>;
 
 interface Provider {
-  extractors?: { api_flavor: string }[];
+  extractors?: { api_flavor: string; mappings: { path: string | unknown[] }[] }[];
 }
 
 /** Who sells a model, and at which rates. */

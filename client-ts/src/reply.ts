@@ -7,9 +7,11 @@ export interface Usage {
   model?: string;
   /** All input tokens, including those read from or written to a cache. */
   inputTokens?: number;
+  /** All output tokens, including reasoning. */
   outputTokens?: number;
   cacheReadTokens?: number;
   cacheWriteTokens?: number;
+  reasoningTokens?: number;
   serviceTier?: string;
   /** The cost that the service or the response states. */
   cost?: number;
@@ -45,6 +47,8 @@ export class Reply {
   askedTier?: string;
   /** Anthropic's option for fast mode. */
   speed?: string;
+  /** Whether Anthropic has kept the call in the US, for a surcharge. */
+  isPinnedToUs = false;
   /** Billed quantities that `report` lacks, under the names that genai-prices uses. */
   readonly extras: Record<string, number | undefined> = {};
   /** Something that was billed and has no list price, in words. */
@@ -61,7 +65,7 @@ export class Reply {
   failed = false;
   /** Why the call failed: an error's class, an HTTP status or a finish reason. */
   errorType?: string;
-  /** The model of the route when the call was made, for a call whose response names none. */
+  /** The model of the route when the call was made, or the model that a middleware has seen called. */
   triedModel?: string;
   /** Whether its format is known, so that a stream without a finish reason must have been cut. */
   isRecognised = false;
@@ -95,7 +99,9 @@ export class Reply {
 
   /** An unfinished stream has at most a running count of its output, which the provider has exceeded. */
   get billedUsage(): Usage {
-    return this.isComplete ? this.usage : { ...this.usage, outputTokens: undefined, cost: undefined };
+    return this.isComplete
+      ? this.usage
+      : { ...this.usage, outputTokens: undefined, reasoningTokens: undefined, cost: undefined };
   }
 
   /** Records text or media for the user, or its absence. White space alone is no answer. */

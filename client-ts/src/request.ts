@@ -7,6 +7,7 @@ import type { Exposure, Measurements } from "./events.ts";
 import { Nesting } from "./nesting.ts";
 import type { Pricing } from "./prices.ts";
 import { Reply, type Role } from "./reply.ts";
+import { Tools } from "./tools.ts";
 import { warnOnce } from "./warnings.ts";
 
 /** An `abort` is a deadline or a user who left; its signal does not say which. */
@@ -30,11 +31,14 @@ export class Request {
   /** The same moment by `performance.now()`, like the other times. */
   readonly startedAt = performance.now();
   readonly nesting = new Nesting();
+  readonly tools = new Tools();
   readonly settings: Record<string, string> = {};
   readonly replies: Record<Role, Reply[]> = { step: [], helper: [] };
   /** Whether a middleware sees all model calls, so that any other error is no failed call. */
   seesAllCalls = false;
   route: Route;
+  /** The version that the run was given. A fallback keeps it. */
+  promptVersion?: string;
   /** Whether the service has reported the route explicitly. */
   isReported = false;
   /** Whether the service has reported an answer, with or without its usage. */
@@ -115,9 +119,9 @@ export class Request {
     return reply;
   }
 
-  /** Adds a call. Unless its start was seen, it began when the previous call ended. */
+  /** Adds a call. Unless its start was seen, it began when the previous call or tool ended. */
   #append(reply: Reply, beganAt?: number): void {
-    reply.beganAt = beganAt ?? this.#calls.at(-1)?.endedAt ?? this.startedAt;
+    reply.beganAt = beganAt ?? this.tools.skip(this.#calls.at(-1)?.endedAt ?? this.startedAt);
     this.#calls.push(reply);
     this.hasUnreportedCall = false;
   }

@@ -1,4 +1,4 @@
-/** The methods with which a service reports on the request that it is answering. No method throws. */
+/** The methods with which a service reports on the request that it is answering. No method throws an error of its own. */
 
 import { randomUUID } from "node:crypto";
 import { ROUTE_FIELDS, type Route } from "./assignments.ts";
@@ -8,6 +8,7 @@ import { measure } from "./openai.ts";
 import type { Role, Usage } from "./reply.ts";
 import type { Request } from "./request.ts";
 import type { RunIds } from "./request-ids.ts";
+import { TOOL_EVENT } from "./tools.ts";
 import { checkOptions } from "./warnings.ts";
 
 const USAGE_FIELDS = [
@@ -16,6 +17,7 @@ const USAGE_FIELDS = [
   "outputTokens",
   "cacheReadTokens",
   "cacheWriteTokens",
+  "reasoningTokens",
   "serviceTier",
   "cost",
 ];
@@ -51,6 +53,20 @@ export class Run {
     const eventId = options?.eventId ?? randomUUID();
     for (const [unit, ids] of this.#ids.byRequest())
       this.#evidence.guardrail(unit, name, value, { ...options, ...ids, ...this.#markOf(unit), eventId });
+  }
+
+  /**
+   * Runs one of the service's tools, and passes on its result or error: `await run.tool("refund", () => refund(id))`.
+   *
+   * It is published as an outcome `ai_tool_call`, with its duration and the class of its error. Its time is no part of
+   * the next model call's latency.
+   */
+  tool<T>(name: string, action: () => PromiseLike<T>): Promise<T>;
+  tool<T>(name: string, action: () => T): T;
+  tool(name: string, action: () => unknown): unknown {
+    return this.#state.tools.measure(action, (metrics, errorType) =>
+      this.outcome(TOOL_EVENT, metrics, { attributes: { tool: name, ...(errorType && { errorType }) } }),
+    );
   }
 
   /** `unit` is a bare ID if the run has no assignment. */
@@ -90,7 +106,7 @@ export class Run {
 
   /** Reports the fallback that runs instead of the assigned route. */
   fellBack(route: Route): void {
-    this.#request.report({ ...route });
+    this.#request.report({ promptVersion: this.#state.promptVersion, ...route });
     this.#request.fellBack = true;
   }
 

@@ -2,9 +2,10 @@
 
 const emitted = new Set<string>();
 
-export function warnOnce(text: string): void {
-  if (emitted.has(text)) return;
-  emitted.add(text);
+/** Texts with the same `key` count as one. */
+export function warnOnce(text: string, key = text): void {
+  if (emitted.has(key)) return;
+  emitted.add(key);
   process.emitWarning(text, "EvidenceWarning");
 }
 

@@ -148,7 +148,7 @@ for (const line of BILLS.trim().split("\n")) {
       raw: response.usageMetadata ?? response.usage,
     };
     const doGenerate = async () => ({ usage, finishReason: { unified: "stop" } });
-    await evidence.run(assignment, async (run) =>
+    await evidence.run({ ...assignment, promised: { modelRoute: model } }, async (run) =>
       response.model
         ? run.answered(response)
         : evidence.middleware().wrapGenerate({ model: { modelId: model }, params: {}, doGenerate }),
@@ -254,3 +254,82 @@ test("audio and stated costs are billed", () => {
   assert.equal(costOf("m", { ...usage, cost: { total_cost: 0.5 } }), 0.5);
   assert.equal(costOf("m", { ...usage, cost_in_usd_ticks: 5e9 }), 0.5);
 });
+
+test("an unread count is named once, and a time is not", async () => {
+  const usage = { prompt_tokens: 1000, completion_tokens: 100, queue_ms: 7 };
+  const costs = [0, 1, 2].map((hops) => costOf("gpt-4.1", { ...usage, details: { hops } }));
+  await new Promise(setImmediate);
+  assert.deepEqual(costs, [0.0028, 0.0028, 0.0028]);
+  assert.equal(warnings.filter((text) => /details.hops|queue_ms/.test(text)).length, 1);
+});
+
+test("an error of the own function is logged once, as that error", async () => {
+  const published = new MemoryPublisher();
+  const prices = ({ inputTokens }: { inputTokens: number }) => {
+    throw new RangeError(`no rate for ${inputTokens} tokens`);
+  };
+  for (const inputTokens of [1, 2])
+    new Evidence(published, { prices }).run((run) =>
+      run.executed({ modelRoute: "gpt-4.1" }, { inputTokens, outputTokens: 1 }),
+    );
+  await new Promise(setImmediate);
+  assert.deepEqual(
+    published.outcomes.map(({ estimatedCost }) => estimatedCost),
+    [undefined, undefined],
+  );
+  assert.deepEqual(
+    warnings.flatMap((text) => text.match(/RangeError.*/) ?? []),
+    ["RangeError: no rate for 1 tokens"],
+  );
+});
+
+test("the cost that the AI SDK's gateway states counts, unless it is 0", async () => {
+  const published = new MemoryPublisher();
+  const evidence = new Evidence(published);
+  const usage = { inputTokens: { total: 1000 }, outputTokens: { total: 100 } };
+  for (const cost of ["0.06", "0"]) {
+    const doGenerate = async () => ({
+      usage,
+      finishReason: { unified: "stop" },
+      providerMetadata: { gateway: { cost } },
+    });
+    await evidence.run(() =>
+      evidence.middleware().wrapGenerate({ model: { modelId: "openai/gpt-4.1" }, params: {}, doGenerate }),
+    );
+  }
+  assert.deepEqual(
+    published.outcomes.map(({ estimatedCost }) => estimatedCost),
+    [0.06, 0.0028],
+  );
+});
+
+for (const [model, more] of [
+  ["openai/gpt-4.1", { cost: 0.06 }],
+  ["gpt-audio", { prompt_tokens_details: { audio_tokens: 900 } }],
+  ["gemini-2.5-flash", { total_tokens: 4100 }],
+] as const) {
+  test(`the AI SDK's chat model has the whole bill of ${model}, also in a stream`, async () => {
+    const usage = { prompt_tokens: 1000, completion_tokens: 100, ...more };
+    const message = { role: "assistant", content: "Rain." };
+    const body = { model, usage, choices: [{ index: 0, finish_reason: "stop", message, delta: message }] };
+    const fetch = async (_: unknown, init?: RequestInit) =>
+      JSON.parse(String(init?.body)).stream ? new Response(`data: ${JSON.stringify(body)}\n\n`) : Response.json(body);
+    const published = new MemoryPublisher();
+    const evidence = new Evidence(published);
+    const chat = createOpenAI({ baseURL: "http://127.0.0.1", apiKey: "dummy", fetch }).chat(model);
+    const wrapped = wrapLanguageModel({ model: chat, middleware: evidence.middleware() });
+
+    await evidence.run(() => generateText({ model: wrapped, prompt: "Weather?" }));
+    const types: string[] = [];
+    await evidence.run(async () => {
+      const { stream } = await wrapped.doStream({ prompt: [] });
+      for await (const part of stream) types.push(part.type);
+    });
+    const cost = costOf(model, usage);
+    assert.ok(cost && types.includes("text-delta") && !types.includes("raw"));
+    assert.deepEqual(
+      published.outcomes.map(({ estimatedCost }) => estimatedCost),
+      [cost, cost],
+    );
+  });
+}

@@ -1,16 +1,19 @@
 """Lists a request's model calls, and adds up their tokens and cost. A total is unknown if any call's value is."""
 
 import math
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from evidence_client.events import MAX_NAME_LENGTH, NOT_USED, Body
 from evidence_client.guard import warn_once
-from evidence_client.prices import Prices, cost_of, load_list_prices
+from evidence_client.prices import NoPrice, Prices, cost_of
 from evidence_client.reading import ReplyReader
 from evidence_client.responses import ModelReply
 
 _TOTALS: Final = ("inputTokens", "cachedInputTokens", "outputTokens", "estimatedCost")
+_PARTS: Final = ("cacheWriteTokens", "reasoningTokens")
+"""Parts of the input and the output. Most calls have none, so they are published only above 0."""
 
 
 @dataclass
@@ -84,6 +87,7 @@ class Bill:
         totals: dict[str, float | None] = {}
         if self.billed or self.has_cache_hit:
             totals = {name: _total([call.get(name) for call in self.billed]) for name in _TOTALS}
+            totals |= {name: sum(call.get(name) or 0 for call in self.billed) or None for name in _PARTS}
         if totals.get("estimatedCost") == 0 and not self.has_reported_zero:
             totals["freeCall"] = True
         if self.call_counts or self.has_cache_hit:
@@ -107,27 +111,29 @@ class Bill:
         call["inputTokens"] = usage.input_tokens
         call["cachedInputTokens"] = None if usage.input_tokens is None else usage.cache_read_tokens
         call["outputTokens"] = usage.output_tokens
+        call["cacheWriteTokens"] = usage.cache_write_tokens or None
+        call["reasoningTokens"] = (usage.output_tokens and usage.reasoning_tokens) or None
         # A cost that the service has passed for several calls is booked on the last of them.
-        call["estimatedCost"] = _as_cost(self._price(reply, model)) if reader.cost is None else 0
+        call["estimatedCost"] = _as_cost(self._price(reply, model, reader.route)) if reader.cost is None else 0
 
-    def _price(self, reply: ModelReply, model: str | None) -> float | None:
-        cost = cost_of(reply, model, self.prices)
+    def _price(self, reply: ModelReply, model: str | None, route: str | None) -> float | None:
+        try:
+            cost = cost_of(reply, model, route, self.prices)
+        except NoPrice as reason:
+            if reply.bill_gap:
+                self.gaps.append(reply.bill_gap)
+            elif reply.usage.output_tokens is not None:
+                warn_once(f"a call of {model} has no cost, because {reason}")
+            elif reply.is_complete and not reply.failed and reply.usage.model:
+                warn_once(f"a call of {model} has no cost, because it reports no usage; in a stream, set include_usage")
+            return None
+
         if cost == 0:
-            self.has_reported_zero |= cost_of(replace(reply, stated_cost=None), model, self.prices) != 0
-        if cost is not None:
-            return cost
-
-        if reply.bill_gap:
-            self.gaps.append(reply.bill_gap)
-        elif reply.usage.output_tokens is not None:
-            extra = "" if load_list_prices() else "; for a vendor's prices, install the extra `prices`"
-            warn_once(
-                f"a call of {model} has no cost, because a price is unknown; "
-                f"pass prices= to Evidence or cost= to answered(){extra}"
-            )
-        elif reply.is_complete and not reply.failed and reply.usage.model:
-            warn_once(f"a call of {model} has no cost, because it reports no usage; in a stream, set include_usage")
-        return None
+            own_cost = None
+            with suppress(NoPrice):
+                own_cost = cost_of(replace(reply, stated_cost=None), model, route, self.prices)
+            self.has_reported_zero |= own_cost != 0
+        return cost
 
 
 def _as_cost(cost: Any) -> float | None:  # noqa: ANN401 - whatever the service has passed

@@ -108,11 +108,17 @@ class CallState:
         return reader
 
     def _append(self, reader: ReplyReader) -> None:
-        """Add a call, which began when the previous call ended. A call of another thread or task may overlap it."""
+        """Add a call, which began when the previous call or tool ended.
+
+        A call of another thread or task may overlap it. So may a tool, if the call is made by another tool.
+        """
         if not self.readers:
             reader.began_at = self.started
         elif _LATEST_CALL.get() == (self.memory.number, len(self.readers)):
             reader.began_at = self.readers[-1].read_at
+        tools = self.memory.tools
+        if tools.ends and not tools.running and reader.began_at is not None:
+            reader.began_at = tools.skip(reader.began_at, time.perf_counter())
         self.readers.append(reader)
         _LATEST_CALL.set((self.memory.number, len(self.readers)))
 

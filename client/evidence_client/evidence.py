@@ -33,6 +33,8 @@ GUARDRAIL: Final = "ai_guardrail"
 NO_METRICS: Final[Metrics] = MappingProxyType({})
 _MAX_TRACES: Final = 10_000
 
+_Build = Callable[[Assignment | str], events.Body]
+
 
 class Evidence:
     """Records exposures, outcomes and guardrails. Create one instance per service, and share it between threads.
@@ -77,6 +79,7 @@ class Evidence:
         *,
         unit_id: Id | None = None,
         model: str | None = None,
+        prompt_version: str | None = None,
         attributes: Mapping[str, str | float] | None = None,
         trace_id: Id | None = None,
         hedged: bool = False,
@@ -88,6 +91,7 @@ class Evidence:
         Pass None if a flag gave no assignment, and no argument if the feature has no flag. Such a run publishes one
         `ai_unassigned_request` for the user `unit_id`. Only None also gives the heartbeats that verify a rollback.
         `model` names the model of a failed call, unless an assignment promises one. `attributes` describe the request.
+        `prompt_version` is the version that runs, so that a failed call has it too.
 
         A run names the trace of its request: `trace_id`, or else the current OpenTelemetry trace, if it is sampled. A
         `hedged` call is one of several calls that race for the same answer. It records nothing if it is cancelled
@@ -107,6 +111,7 @@ class Evidence:
             trace_id,
             unit_id=unit_id,
             model=model,
+            prompt_version=prompt_version,
             attributes=attributes,
             hedged=hedged,
             allow_empty=allow_empty,
@@ -125,6 +130,7 @@ class Evidence:
         version: float | None = None,
         user_request_id: Id | None = None,
         trace_id: Id | None = None,
+        attributes: Mapping[str, str | float | None] | None = None,
     ) -> None:
         """Record an outcome. The keys of `metrics` are the field names that the flag file's metrics read.
 
@@ -132,6 +138,9 @@ class Evidence:
         now. If you pass an `event_id`, an outcome that is recorded twice counts once.
 
         To name the request that the outcome is about, pass the `user_request_id` of its run, or else its `trace_id`.
+
+        `attributes` are short labels, such as a thumb's reason, and never a user's comment. If the assignment has an
+        attribute of the same name, that attribute is published.
 
         To correct an outcome, record all its metrics again, with the same `event_id` and `at`, and a higher `version`.
 
@@ -146,7 +155,7 @@ class Evidence:
         values |= events.validate_metrics(metrics, self._optional)
         values |= events.version_field(version, identity, timestamp)
         build = partial(events.outcome, event=event, values=values, optional=self._optional)
-        self._publish("outcome", units, build, identity, timestamp)
+        self._publish("outcome", units, self._with_attributes(build, attributes), identity, timestamp)
 
     @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail
@@ -162,6 +171,7 @@ class Evidence:
         event_id: Id | None = None,
         user_request_id: Id | None = None,
         trace_id: Id | None = None,
+        attributes: Mapping[str, str | float | None] | None = None,
     ) -> None:
         """Record the result of a check for something that must not happen; `severity` is info, warning or severe.
 
@@ -179,7 +189,8 @@ class Evidence:
                 optional=self._optional,
             )
             ids = self._request_fields(trace_id, user_request_id)
-            self._publish("guardrail", units, lambda unit: build(unit) | ids, *self._id_and_time(event_id, at))
+            build_all = self._with_attributes(lambda unit: build(unit) | ids, attributes)
+            self._publish("guardrail", units, build_all, *self._id_and_time(event_id, at))
 
     def counts(self) -> Counts:
         """Return how many events were acknowledged, queued, dropped and skipped so far."""
@@ -344,6 +355,16 @@ class Evidence:
             fields["attributes"] = {unassigned.FEEDBACK_MARK: "true"}
         return fields
 
+    def _with_attributes(self, build: _Build, attributes: object) -> _Build:
+        """Add an event's own attributes. Those of the assignment take precedence, since exclusions read them."""
+        own = events.validate_attributes(attributes, self._optional)
+
+        def build_with_attributes(unit: Assignment | str) -> events.Body:
+            body = build(unit)
+            return body | {"attributes": own | body.get("attributes", {})}
+
+        return build_with_attributes if own else build
+
     def _known_units(self, assignment: Assignment | AssignmentList | Id | None) -> list[Assignment | str]:
         units: list[Assignment | str] = [id_text(unit) for unit in as_list(assignment) if unit is not None]
         if not units:
@@ -354,7 +375,7 @@ class Evidence:
         self,
         kind: Kind,
         units: Sequence[Assignment | str],
-        build: Callable[[Assignment | str], events.Body],
+        build: _Build,
         event_id: str | None,
         timestamp: str | None,
     ) -> None:

@@ -8,7 +8,8 @@ from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any, Final, SupportsFloat
 
-from evidence_client.fields import count, get
+from evidence_client.fees import billed_tool, further_counts
+from evidence_client.guard import warn_once
 from evidence_client.rates import Rates
 from evidence_client.responses import Api, BillingDetails, ModelReply, Usage
 
@@ -39,19 +40,40 @@ _OWN_MODEL: Final = re.compile("|".join(_OWN_MODELS))
 _OPEN_WEIGHTS: Final = re.compile(r"/[^/]*[A-Z][^/]*$|[0-9]B\b|(?i:deepseek.*[0-9]b\b|gguf|awq|gptq|fp8|q[0-9]_)")
 """A repository, a size or a quantisation. Anybody may host these, so only a prefix such as `groq/` gives a price."""
 
+_SEARCH_MODEL: Final = re.compile("gpt-.*-search-")
+"""OpenAI's search models have a fee per call, which the price list lacks."""
+_DEAR_COUNT: Final = re.compile("audio|ttl_12h", re.IGNORECASE)
+_US_SURCHARGE: Final = 0.1
+"""What Anthropic adds to the price of tokens for `inference_geo="us"`."""
 
-def cost_of(reply: ModelReply, model: str | None, own_prices: Prices | None) -> float | None:
-    """Return the cost from the first source that knows it: `own_prices`, the response, the price list."""
+_FIX: Final = "pass prices= to Evidence or cost= to answered()"
+_UNKNOWN: Final = f"a price is unknown; {_FIX}"
+_first_errors: Final[dict[type, str]] = {}
+
+
+class NoPrice(Exception):
+    """The cost of a call is unknown. The message has the reason and the fix."""
+
+
+def cost_of(reply: ModelReply, model: str | None, route: str | None, own_prices: Prices | None) -> float:
+    """Return the cost from the first source that knows it: `own_prices`, the response, the price list.
+
+    `route` is the model that the service has asked for. Raises NoPrice.
+    """
     usage = reply.usage if model == reply.usage.model else replace(reply.usage, model=model)
     has_usage = None not in (usage.model, usage.input_tokens, usage.output_tokens)
-    with suppress(Exception):  # a failing price list leaves the other metrics intact
-        cost = own_prices(replace(usage)) if has_usage and own_prices is not None else None
-        if cost is None:
-            cost = reply.stated_cost
-        if cost is None and has_usage:
-            cost = _list_price(usage, reply.bill)
-        return None if cost is None else float(cost)
-    return None
+    if has_usage and own_prices is not None and (cost := _own_price(own_prices, usage)) is not None:
+        return cost
+    try:
+        if reply.stated_cost is not None:
+            return float(reply.stated_cost)
+        if has_usage and model is not None:
+            return _list_price(_sold_as(model, route, reply.id), usage, reply.bill)
+    except NoPrice:
+        raise
+    except Exception:  # noqa: BLE001, S110 - a failing price list leaves the other metrics intact
+        pass
+    raise NoPrice(_UNKNOWN)
 
 
 def is_known_model(name: str) -> bool:
@@ -75,33 +97,80 @@ def load_list_prices() -> Any:  # noqa: ANN401 - the module
     return genai_prices
 
 
-def _list_price(usage: Usage, bill: BillingDetails) -> float | None:
-    """Return the price in US dollars; None unless the list has a rate for everything that was billed."""
-    library = load_list_prices()
-    if library is None or not bill.is_complete or not (bill.report or bill.counts) or _caches_for_12_hours(bill):
-        return None
-    listing = _find_model(usage.model, is_bedrock=bill.api == "converse")
+def _own_price(own_prices: Prices, usage: Usage) -> float | None:
+    """Call the service's function. After an error, a list price would hide that the service has other rates."""
+    try:
+        cost = own_prices(replace(usage))
+        return None if cost is None else float(cost)
+    except Exception as error:
+        # Messages may differ from call to call, and the first says enough.
+        message = _first_errors.setdefault(type(error), f"{type(error).__name__}: {error}")
+        raise NoPrice(f"the function passed as prices= has raised {message}") from error
+
+
+def _sold_as(model: str, route: str | None, response_id: object) -> str:
+    """Return the name that decides the price. On Bedrock, Claude's response omits the region that its route names."""
+    if not str(response_id).startswith("msg_bdrk_") or _BEDROCK_ID.match(model):
+        return model
+    if route and model in route and _BEDROCK_ID.match(route.rpartition("/")[2]):
+        return route
+    warn_once(f"a call of {model} on Bedrock has the global price; for a region's price, name its profile as the route")
+    return model
+
+
+def _list_price(model: str, usage: Usage, bill: BillingDetails) -> float:
+    """Return the price in US dollars. Raises NoPrice unless the list has a rate for everything that was billed."""
+    if load_list_prices() is None:
+        raise NoPrice(f"{_UNKNOWN}; for a vendor's prices, install the extra `prices`")
+    if fee := bill.unlisted_fee or billed_tool(bill.tools) or (_SEARCH_MODEL.search(model) and "its search"):
+        raise NoPrice(f"{fee} has no list price; {_FIX}")
+    listing = _find_model(model, is_bedrock=bill.api == "converse") if bill.report or bill.counts else None
     if listing is None:
-        return None
+        raise NoPrice(_UNKNOWN)
 
-    name, provider, model = listing
-    variants = [variant.when for variant in getattr(model, "price_variants", None) or ()]
-    if any(value != "default" and {option: value} not in variants for option, value in bill.options.items()):
-        return None
-
-    counts = {"cache_read_tokens": usage.cache_read_tokens, "cache_write_tokens": usage.cache_write_tokens}
-    counts |= bill.counts
-    if bill.api is not None:
-        counts |= vars(_extract(bill.api, bill, provider))
-    counts = {unit: amount for unit, amount in counts.items() if amount or unit not in bill.counts}
+    name, provider, listed = listing
+    variants = [variant.when for variant in getattr(listed, "price_variants", None) or ()]
+    for option, value in bill.options.items():
+        if value != "default" and {option: value} not in variants:
+            raise NoPrice(f"{option}={value} has no list price; {_FIX}")
     options = tuple(bill.options.items()) if variants else ()
-    return _rates(name, provider.id, options, minute=int(time.time() // 60)).price(counts) or None
+    rates = _rates(name, provider.id, options, minute=int(time.time() // 60))
+
+    counts = _billed_counts(usage, bill, provider)
+    price = rates.price(counts)
+    if not price:
+        raise NoPrice(_UNKNOWN)
+    if bill.report.get("inference_geo") == "us":
+        price += _US_SURCHARGE * (rates.price(counts | {"web_searches": 0}) or 0)
+    return price
 
 
-def _caches_for_12_hours(bill: BillingDetails) -> bool:
-    """Return whether OpenAI has billed long cache writes. The price list has only the rate of short writes."""
-    details = bill.report.get("input_tokens_details") or bill.report.get("prompt_tokens_details")
-    return bool(count(get(details, "cache_write_tokens_details"), "ttl_12h_tokens"))
+def _billed_counts(usage: Usage, bill: BillingDetails, provider: Any) -> dict[str, float]:  # noqa: ANN401
+    """Return the published tokens, and the further counts that the price list reads. Warns of any other count.
+
+    Raises NoPrice if such a count is known to have a much higher rate.
+    """
+    counts: dict[str, float] = {unit: amount for unit, amount in bill.counts.items() if amount}
+    unread = {*further_counts(bill.report)}
+    if unread and bill.api is not None:
+        provider_id, flavor = _parser_of(bill.api, provider)
+        body = {"usageMetadata" if bill.api == "gemini" else "usage": bill.report}
+        counts |= vars(load_list_prices().extract_usage(body, provider_id=provider_id, api_flavor=flavor).usage)
+        unread -= _parsed_counts(provider_id, flavor)
+
+    if dear := min(filter(_DEAR_COUNT.search, unread), default=None):
+        raise NoPrice(f"{dear} has no list price; {_FIX}")
+    for name in unread:
+        warn_once(f"list prices ignore the count {name}; if it is billed, {_FIX}")
+
+    outputs = usage.output_tokens or 0
+    return counts | {
+        "input_tokens": usage.input_tokens or 0,
+        "cache_read_tokens": usage.cache_read_tokens or counts.get("cache_read_tokens", 0),
+        "cache_write_tokens": usage.cache_write_tokens,
+        "output_tokens": outputs,
+        "output_reasoning_tokens": min(usage.reasoning_tokens, outputs),
+    }
 
 
 @lru_cache(maxsize=1024)
@@ -112,16 +181,24 @@ def _rates(name: str, provider_id: str, options: tuple[tuple[str, str], ...], mi
     return Rates(lambda counts: library.calc_price(library.Usage(**counts), name, provider_id=provider_id, **context))
 
 
-def _extract(api: Api, bill: BillingDetails, provider: Any) -> object:  # noqa: ANN401
-    """Parse the token usage with genai-prices.
-
-    A provider with an OpenAI-compatible API may count tokens differently, so its own parser is preferred.
-    """
+def _parser_of(api: Api, provider: Any) -> tuple[str, str]:  # noqa: ANN401
+    """Return the provider and flavor that parse a usage. A provider with OpenAI's API may have counts of its own."""
     provider_id, flavor = _EXTRACTORS[api]
     if provider_id == "openai" and any(extractor.api_flavor == flavor for extractor in provider.extractors or ()):
-        provider_id = provider.id
-    body = {"usageMetadata" if api == "gemini" else "usage": bill.report}
-    return load_list_prices().extract_usage(body, provider_id=provider_id, api_flavor=flavor).usage
+        return provider.id, flavor
+    return provider_id, flavor
+
+
+@cache
+def _parsed_counts(provider_id: str, flavor: str) -> frozenset[str]:
+    """Return the counts that a parser reads, named as in `further_counts`."""
+    from genai_prices.data_snapshot import get_snapshot  # noqa: PLC0415 - an extra
+
+    extractors = get_snapshot().find_provider(None, provider_id, None).extractors or ()
+    paths = [mapping.path for parser in extractors if parser.api_flavor == flavor for mapping in parser.mappings]
+    return frozenset(
+        path if isinstance(path, str) else ".".join(step for step in path if isinstance(step, str)) for path in paths
+    )
 
 
 @lru_cache(maxsize=1024)

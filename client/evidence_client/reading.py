@@ -115,6 +115,8 @@ class ReplyReader:
             earlier = [*takewhile(lambda step: step is not reply, steps)]
             began_at = earlier[-1].last_seen_at if earlier else self.began_at
             ended_at = reply.last_seen_at
+            if earlier and began_at is not None:
+                began_at = self.replies.request.tools.skip(began_at, reply.first_seen_at or ended_at)
 
         if began_at is None or ended_at is None or ended_at - began_at < _SHORTEST_CALL_S:
             return None
@@ -270,6 +272,8 @@ class ReplyReader:
                 reply = self.replies.begin()
             protocol.read_chunk(item, reply)
         reply.last_seen_at = time.perf_counter()
+        if reply.first_seen_at is None:
+            reply.first_seen_at = reply.last_seen_at
 
     def _read_response(self, response: object, protocol: ModelProtocol | None) -> None:
         if protocol is None:

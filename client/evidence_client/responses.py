@@ -38,8 +38,10 @@ class Usage:
     input_tokens: int | None = None
     """All input tokens, including those read from or written to a cache."""
     output_tokens: int | None = None
+    """All output tokens, including reasoning."""
     cache_read_tokens: int = 0
     cache_write_tokens: int = 0
+    reasoning_tokens: int = 0
 
 
 @dataclass
@@ -53,8 +55,10 @@ class BillingDetails:
     """Billed quantities that `report` lacks, such as web searches, under the names that genai-prices uses."""
     options: dict[str, str] = field(default_factory=dict)
     """Options that change the rates, such as the service tier."""
-    is_complete: bool = True
-    """False if something was billed that no price list covers."""
+    tools: set[str] = field(default_factory=set)
+    """The tools that the response shows, by the provider's names."""
+    unlisted_fee: str | None = None
+    """Something that was billed and has no list price, in words."""
 
     def set_option(self, name: str, value: object) -> None:
         tier = (text(value) or "").lower() or None
@@ -99,8 +103,9 @@ class ModelReply:
     error_type: str | None = None
     """Why the call failed: an error's class, an HTTP status or a finish reason."""
     fell_back: bool = False
+    first_seen_at: float | None = None
     last_seen_at: float | None = None
-    """For one of several calls in a stream or a tool runner: when its latest part arrived, on a monotonic clock."""
+    """For one of several calls in a stream or a tool runner: when its parts arrived, on a monotonic clock."""
 
     @property
     def is_empty(self) -> bool:
@@ -152,6 +157,18 @@ class ModelReply:
 
 
 @dataclass
+class ToolTimes:
+    """When the service has run its tools in one request, on a monotonic clock."""
+
+    running: set[object] = field(default_factory=set)
+    ends: list[float] = field(default_factory=list)
+
+    def skip(self, earliest: float, latest: float) -> float:
+        """Return when a model call began: after the last tool that ended between these times, or else at `earliest`."""
+        return max((end for end in self.ends if earliest < end <= latest), default=earliest)
+
+
+@dataclass
 class RequestMemory:
     """What the readers of one request share, so that none bills a message twice, or a message of an earlier request."""
 
@@ -159,6 +176,7 @@ class RequestMemory:
     """Seconds since the epoch, by this machine's clock."""
     number: int = field(default_factory=count().__next__)
     """Unique in this process."""
+    tools: ToolTimes = field(default_factory=ToolTimes)
     _seen: dict[object, object] = field(default_factory=dict)
 
     def sees_first(self, key: object, message: object) -> bool:

@@ -14,7 +14,7 @@ from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, SupportsFloat, cast, final
 
-from evidence_client import errors, events
+from evidence_client import errors, events, tools
 from evidence_client.assignments import Assignment, AssignmentList, Route, as_list, promised_route, take_undecided_flags
 from evidence_client.calls import CallState
 from evidence_client.events import Metrics
@@ -67,6 +67,7 @@ class Run:
         *,
         unit_id: Id | None = None,
         model: str | None = None,
+        prompt_version: str | None = None,
         attributes: Mapping[str, str | float] | None = None,
         hedged: bool = False,
         allow_empty: bool = False,
@@ -80,6 +81,7 @@ class Run:
         self._undecided_flags = take_undecided_flags() if self._has_flag else frozenset()
         self._unit_id = unit_id
         self._model = model
+        self._prompt_version = prompt_version
         self._attributes = attributes
         self._evidence = evidence
         self._optional = evidence._optional  # noqa: SLF001 - internal
@@ -94,8 +96,10 @@ class Run:
 
     @property
     def promised(self) -> Route:
-        """The route that the service should run for this variation. Its model defaults to the run's `model`."""
+        """The route that the service should run. Its model defaults to `model`; `prompt_version` replaces its own."""
         route = promised_route(self._assignments)
+        if self._prompt_version is not None:
+            route = replace(route, prompt_version=self._prompt_version)
         if route.model_route or self._model is None:
             return route
         return replace(route, model_route=events.optional_id(self._model, "model", self._optional))
@@ -183,10 +187,10 @@ class Run:
     ) -> None:
         """Report the route that actually ran, even if it differs from the assigned route.
 
-        An omitted prompt version or retrieval profile is published as "none".
+        An omitted retrieval profile is published as "none". So is a prompt version, unless the run was given one.
         """
         if self._is_open():
-            self._call.report(Route(model_route, prompt_version, retrieval_profile))
+            self._call.report(Route(model_route, prompt_version or self._prompt_version, retrieval_profile))
             self._call.is_executed = True
 
     @never_raises
@@ -197,10 +201,22 @@ class Run:
         if self._is_open():
             if isinstance(error := sys.exc_info()[1], Exception):
                 self._call.infer_error(error, self.promised)
-            self._call.report_fallback(Route(model_route, prompt_version, retrieval_profile))
+            self._call.report_fallback(Route(model_route, prompt_version or self._prompt_version, retrieval_profile))
+
+    def tool(self, name: str) -> tools.ToolCall:
+        """Measure one of the service's tools: `with run.tool("refund"):`, or `async with`.
+
+        The block is published as an outcome `ai_tool_call`, with its duration and the class of its error. Its time is
+        no part of the next model call's latency.
+        """
+
+        def record(metrics: Metrics, error_type: str | None) -> None:
+            self.outcome(tools.EVENT, metrics, attributes={"tool": name, "errorType": error_type})
+
+        return tools.ToolCall(self._call.memory.tools, record)
 
     @never_raises
-    def outcome(
+    def outcome(  # noqa: PLR0913  # the fields of an outcome
         self,
         event: str,
         metrics: Metrics,
@@ -208,12 +224,15 @@ class Run:
         at: datetime | None = None,
         event_id: Id | None = None,
         version: float | None = None,
+        attributes: Mapping[str, str | float | None] | None = None,
     ) -> None:
         """Record an outcome of the run's request, now or later; see `Evidence.outcome`."""
         requests = self._assignments_by_request()
         if len(requests) > 1 and event_id is None and version is None:  # a version without an ID stays invalid
             event_id = self._new_id()
         record = partial(self._evidence.outcome, at=at, event_id=event_id, version=version)
+        if attributes is not None:  # a subclass of `Evidence` may lack this option
+            record = partial(record, attributes=attributes)
         self._record_feedback(requests, lambda assignments: record(assignments, event, metrics))
 
     @never_raises
@@ -227,6 +246,7 @@ class Run:
         event: str = "ai_guardrail",
         at: datetime | None = None,
         event_id: Id | None = None,
+        attributes: Mapping[str, str | float | None] | None = None,
     ) -> None:
         """Record the result of a check of the run's request; see `Evidence.guardrail`."""
         requests = self._assignments_by_request()
@@ -235,6 +255,8 @@ class Run:
         record = partial(
             self._evidence.guardrail, severity=severity, confirmed=confirmed, event=event, at=at, event_id=event_id
         )
+        if attributes is not None:
+            record = partial(record, attributes=attributes)
         self._record_feedback(requests, lambda assignments: record(assignments, name, value))
 
     def __enter__(self) -> Run:

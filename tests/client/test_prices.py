@@ -1,6 +1,7 @@
 """A call's cost comes from its response or from the price list. It is absent if any billed part has no price."""
 
 import json
+from types import SimpleNamespace
 
 import genai_prices
 import pytest
@@ -151,6 +152,64 @@ def test_cached_rates_give_the_list_price_in_every_tier(model, inputs):
     calculations.clear()
     rates.price(counts | {"output_tokens": 900})
     assert calculations == []
+
+
+def test_an_unread_count_is_named_once_and_a_time_is_not(caplog):
+    costs = [cost_of(completion("gpt-4.1", details={"hops": hops}, queue_ms=7)) for hops in (0, 1, 2)]
+    assert costs == [pytest.approx(0.044)] * 3
+    assert [record.message.partition(";")[0] for record in caplog.records] == [
+        "list prices ignore the count details.hops"
+    ]
+
+
+def test_an_error_of_the_own_function_is_logged_once_as_that_error(caplog):
+    class RateError(Exception):
+        pass
+
+    def prices(usage):
+        raise RateError(f"no rate for {usage.input_tokens} tokens")
+
+    assert [cost_of(completion("gpt-4.1", prompt_tokens=tokens), prices) for tokens in (1, 2)] == [None, None]
+    [record] = caplog.records
+    assert record.message.endswith("the function passed as prices= has raised RateError: no rate for 1 tokens")
+
+
+def test_claude_on_bedrock_warns_if_no_route_names_its_region(caplog):
+    assert cost_of(message("claude-sonnet-4-6") | {"id": "msg_bdrk_1"}) == cost_of(message("claude-sonnet-4-6"))
+    assert caplog.text.count("on Bedrock has the global price") == 1
+
+
+def langchain_message(content="Yes.", **metadata):
+    usage = {"input_tokens": 1000, "output_tokens": 100, "output_token_details": {"reasoning": 40}}
+    metadata |= {"model_name": "gemini-2.5-flash", "finish_reason": "STOP"}
+    return {"type": "ai", "content": content, "response_metadata": metadata, "usage_metadata": usage}
+
+
+def pydantic_ai_response(tool, provider):
+    usage = SimpleNamespace(input_tokens=1000, output_tokens=100, cost=0.5)
+    parts = [{"part_kind": "builtin-tool-call", "tool_name": tool}, {"part_kind": "text", "content": "Yes."}]
+    fields = {"kind": "response", "model_name": "gpt-4.1", "provider_name": provider, "parts": parts, "usage": usage}
+    return SimpleNamespace(**fields, cost=lambda: SimpleNamespace(total_price=0.5))
+
+
+@pytest.mark.parametrize(
+    ("response", "cost"),
+    [
+        (langchain_message(), pytest.approx(0.00055)),
+        (langchain_message([{"type": "tool_call"}], grounding_metadata={}), pytest.approx(0.00055)),
+        (langchain_message(grounding_metadata={"web_search_queries": ["a"]}), None),
+        (langchain_message(grounding_metadata={"grounding_chunks": [{"maps": {"uri": "a"}}]}), None),
+        (langchain_message([{"type": "image_url"}]), None),
+        (langchain_message([{"type": "video_generation_call"}]), None),
+        (pydantic_ai_response("web_search", "openai"), 0.5),
+        (pydantic_ai_response("mcp_server:github", "openai"), 0.5),
+        (pydantic_ai_response("code_execution", "google-gla"), 0.5),
+        (pydantic_ai_response("code_execution", "openai"), None),
+        (pydantic_ai_response("image_generation", "openai"), None),
+    ],
+)
+def test_a_framework_has_no_cost_if_its_counts_omit_a_billed_part(response, cost):
+    assert cost_of(response) == cost
 
 
 def test_a_model_without_a_price_gives_one_warning(caplog):

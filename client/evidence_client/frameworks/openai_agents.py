@@ -54,12 +54,13 @@ def read_event(event: object, replies: Replies) -> None:
 def _read_response(response: Any, agent: Any) -> ModelReply:  # noqa: ANN401
     """Read a `ModelResponse`, which has the output and usage of the Responses API, whichever API was called."""
     usage = response.usage
+    settings = agent.model_settings
     is_cut = any(get(item, "status") == "incomplete" for item in response.output)
     body = {
         "model": text(agent.model) or get(agent.model, "model"),
         "status": None if is_cut else "completed",
         "output": response.output,
-        "service_tier": get(agent.model_settings.extra_args, "service_tier"),
+        "service_tier": get(settings.extra_body, "service_tier") or get(settings.extra_args, "service_tier"),
         "usage": {
             "input_tokens": usage.input_tokens,
             "output_tokens": usage.output_tokens,

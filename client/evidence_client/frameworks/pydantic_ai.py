@@ -5,8 +5,9 @@ Uses the private `_stream_response._run_ctx` of a streamed result, whose public 
 
 import inspect
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, SupportsFloat
 
+from evidence_client.fees import billed_tool
 from evidence_client.fields import count, first, get, has
 from evidence_client.frameworks.delegation import as_reply, unlisted_calls
 from evidence_client.responses import TOKEN_COUNTS, ModelReply, Replies
@@ -47,6 +48,10 @@ def read_result(result: Any, replies: Replies) -> None:  # noqa: ANN401
         last.calls_tool = False
         _add_delegates(result, replies)
 
+    for reply, response in zip(replies.steps, responses, strict=True):
+        if billed_tool(reply.bill.tools) and _is_estimate(reply.stated_cost, response):
+            reply.stated_cost = None
+
 
 def read_event(event: object, replies: Replies) -> None:
     kind = get(event, "event_kind")
@@ -74,6 +79,8 @@ def _read_response(response: object) -> ModelReply:
         reply.calls_tool |= get(part, "part_kind") == "tool-call"
         if get(part, "part_kind") in ("text", "file"):
             reply.note_text(get(part, "content"))
+        elif get(part, "part_kind") == "builtin-tool-call":
+            _note_tool(str(get(part, "tool_name")), response, reply)
 
     details = get(response, "provider_details")
     if get(details, "refusal"):
@@ -81,6 +88,23 @@ def _read_response(response: object) -> ModelReply:
     reply.finish(get(details, "finish_reason"))  # the provider's own reason, which pydantic-ai may not know
     reply.finish(get(response, "finish_reason"))
     return reply
+
+
+def _note_tool(name: str, response: object, reply: ModelReply) -> None:
+    """Note a provider's tool. pydantic-ai has one name for all providers, which bill it differently."""
+    provider = str(get(response, "provider_name"))
+    if name in ("code_execution", "file_search") and provider.startswith("google"):
+        return
+    if name == "code_execution" and provider != "anthropic":
+        name = "code_interpreter"
+    reply.bill.tools.add(name.partition(":")[0])  # as in mcp_server:github
+
+
+def _is_estimate(cost: SupportsFloat | None, response: Any) -> bool:  # noqa: ANN401
+    """Return whether a cost is pydantic-ai's own, which has only tokens and web searches, and not a gateway's."""
+    with suppress(Exception):  # the model has no price
+        return cost == float(response.cost().total_price)
+    return False
 
 
 def _read_bill(request: Any) -> ModelReply:  # noqa: ANN401
@@ -92,6 +116,7 @@ def _read_bill(request: Any) -> ModelReply:  # noqa: ANN401
 
     for name in TOKEN_COUNTS:
         setattr(reply.usage, name, count(usage, name) or 0)
+    reply.usage.reasoning_tokens = count(usage, "output_reasoning_tokens") or 0
     with suppress(Exception):  # the model has no price
         recorded_cost = get(usage, "cost")  # an open stream has none yet
         reply.stated_cost = float(request.cost().total_price if recorded_cost is None else recorded_cost)

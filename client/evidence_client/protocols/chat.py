@@ -10,6 +10,8 @@ from evidence_client.responses import ModelReply, PayloadKind
 
 _MEDIA: Final = ("audio", "images")
 _OUTPUT: Final = ("content", "tool_calls", "function_call", "refusal", "reasoning_content", "reasoning", *_MEDIA)
+_CACHE_READS: Final = ("cache_read_input_tokens", "num_cached_tokens", "prompt_cache_hit_tokens", "cached_tokens")
+"""The names of cached tokens at LiteLLM, Mistral, DeepSeek and Moonshot."""
 _TICKS_PER_DOLLAR: Final = 1e10
 _OWN_SERVER: Final = re.compile("fp_ollama|vllm-|b[0-9]+-")
 """How the `system_fingerprint` of Ollama, vLLM and llama.cpp begins. No vendor bills their calls."""
@@ -82,18 +84,22 @@ def read_usage(reported: object, reply: ModelReply) -> None:
     if not inputs and not outputs:  # LiteLLM fills in zeros if the provider reports nothing
         return
 
+    reasoning = count(report.get("completion_tokens_details"), "reasoning_tokens") or count(report, "reasoning_tokens")
     total = count(report, "total_tokens")
     if inputs is not None and total is not None and total >= inputs:
         # Some providers include reasoning tokens only in the total, and embeddings report no output tokens.
-        outputs = max(outputs or 0, total - inputs)
+        hidden = max(total - inputs - (outputs or 0), 0)
+        reasoning = reasoning or (0 if outputs is None else hidden)
+        outputs = (outputs or 0) + hidden
         report.setdefault("completion_tokens", outputs)
 
     details = report.get("prompt_tokens_details")
     usage = reply.usage
     usage.input_tokens = inputs
     usage.output_tokens = outputs
-    usage.cache_read_tokens = count(details, "cached_tokens") or count(report, "cache_read_input_tokens") or 0
+    usage.cache_read_tokens = count(details, "cached_tokens") or max(count(report, name) or 0 for name in _CACHE_READS)
     usage.cache_write_tokens = count(details, "cache_write_tokens") or count(report, "cache_creation_input_tokens") or 0
+    usage.reasoning_tokens = reasoning or 0
     reply.bill.api = "chat"
     reply.bill.report = report
     reply.stated_cost = stated_cost(report)
@@ -143,7 +149,7 @@ def _read_head(body: object, reply: ModelReply) -> None:
     reply.failed |= bool(get(body, "error"))
     reply.bill.set_option("service_tier", get(body, "service_tier"))
     if _OWN_SERVER.match(text(get(body, "system_fingerprint")) or ""):
-        reply.bill.is_complete = False
+        reply.bill.unlisted_fee = "your own server"
     if (usage := get(body, "usage")) is not None:
         read_usage(usage, reply)
     elif timings := get(body, "timings"):  # llama.cpp ends each stream with these, even without `include_usage`

@@ -48,8 +48,15 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
     if (block := get(chunk, "contentBlockDelta")) is not None:
         reply.has_output = True
         _read_block(get(block, "delta") or {}, reply)
+    elif (block := get(chunk, "contentBlockStart")) is not None:
+        _note_server_tool(get(get(block, "start"), "toolUse"), reply)
     elif (end := get(chunk, "messageStop") or get(chunk, "metadata")) is not None:
         read_response(end, reply)
+
+
+def _note_server_tool(tool_use: object, reply: ModelReply) -> None:
+    if get(tool_use, "type") == "server_tool_use":
+        reply.bill.unlisted_fee = str(get(tool_use, "name"))
 
 
 def _read_block(block: Json, reply: ModelReply) -> None:
@@ -59,5 +66,6 @@ def _read_block(block: Json, reply: ModelReply) -> None:
             reply.note_text(value)
         elif kind == "toolUse":
             reply.calls_tool = True
+            _note_server_tool(value, reply)
         elif kind not in ("reasoningContent", "toolResult"):
             reply.note_content(is_present=True)

@@ -7,6 +7,7 @@ from typing import Any, Final
 from evidence_client.fields import as_json, count, first, get, has, text
 from evidence_client.responses import ModelReply, PayloadKind
 
+_SEARCHES: Final = ("web_search_queries", "image_search_queries", "retrieval_queries")
 _DISCARDED: Final = (
     "generate_content has discarded the usage of its automatic function calls; "
     "use Chat.send_message or generate_content_stream"
@@ -33,8 +34,7 @@ def read_response(response: object, reply: ModelReply) -> None:
         for part in get(get(candidate, "content"), "parts") or ():
             _read_part(part, reply)
         reply.finish(_get(candidate, "finish_reason"))
-        if _get(_get(candidate, "grounding_metadata"), "web_search_queries"):  # the usage omits search fees
-            reply.bill.is_complete = False
+        read_grounding(_get(candidate, "grounding_metadata"), reply)
     if _is_blocked(response):
         reply.finish("content_filter")
     if reply.is_complete:  # only the last chunk has the final token counts
@@ -58,6 +58,15 @@ def discarded_calls(response: object) -> list[ModelReply]:
     return [ModelReply(model_calls=None, bill_gap=_DISCARDED)] if has_looped else []
 
 
+def read_grounding(metadata: object, reply: ModelReply) -> None:
+    """Note a search of the web, of maps or of a data store. The usage omits their fees."""
+    if not metadata:
+        return
+    has_places = any(get(chunk, "maps") for chunk in _get(metadata, "grounding_chunks") or ())
+    if has_places or any(_get(metadata, name) for name in _SEARCHES):
+        reply.bill.unlisted_fee = "grounding"
+
+
 def _read_part(part: object, reply: ModelReply) -> None:
     reply.has_output = True
     reply.calls_tool |= bool(_get(part, "function_call"))
@@ -74,6 +83,7 @@ def read_usage(reported: object, reply: ModelReply) -> None:
     usage.input_tokens = report["promptTokenCount"] + report.get("toolUsePromptTokenCount", 0)
     usage.output_tokens = report.get("candidatesTokenCount", 0) + report.get("thoughtsTokenCount", 0)
     usage.cache_read_tokens = report.get("cachedContentTokenCount", 0)
+    usage.reasoning_tokens = report.get("thoughtsTokenCount", 0)
     reply.bill.api = "gemini"
     reply.bill.report = report
     reply.bill.set_option("service_tier", report.get("serviceTier"))

@@ -43,7 +43,7 @@ def read_response(response: object, reply: ModelReply) -> None:
     reply.id = get(response, "id") or reply.id
     reply.bill.set_option("service_tier", get(response, "service_tier"))
     if get(response, "agent"):  # an agent's tools and models are not in the usage
-        reply.bill.is_complete = False
+        reply.bill.unlisted_fee = "the provider's agent"
     if get(response, "status") in _UNFINISHED:
         return
 
@@ -94,7 +94,7 @@ def _read_end(source: object, reply: ModelReply) -> None:
 
     usage = as_json(get(source, "usage"))
     if any(count(tool, "count") for tool in usage.get("grounding_tool_count", ())):  # the usage omits their fees
-        reply.bill.is_complete = False
+        reply.bill.unlisted_fee = "grounding"
     gemini.read_usage(_as_usage_metadata(usage), reply)
 
 

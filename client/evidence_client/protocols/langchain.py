@@ -4,14 +4,15 @@ from typing import Final
 
 from evidence_client.content import read_content
 from evidence_client.fields import Json, count, get, has
-from evidence_client.protocols import chat, messages
-from evidence_client.protocols.responses import BILLED_TOOLS
+from evidence_client.protocols import chat, gemini, messages, responses
 from evidence_client.responses import ModelReply, PayloadKind
 
 _REASONS: Final = ("normalized_finish_reason", "finish_reason", "stop_reason", "stopReason", "done_reason")
 _PROVIDERS_WITH_END_MARK: Final = ("anthropic", "openai", "google_genai", "bedrock_converse")
 """The integrations that are known to report a finish reason for every stream."""
-_SERVER_TOOLS: Final = ("server_tool_use", "server_tool_call", "web_search_call", *BILLED_TOOLS)
+_SERVER_TOOLS: Final = ("server_tool_use", "server_tool_call", "web_search_call")
+_OWN_TOOLS: Final = ("tool_call", "invalid_tool_call")
+_IMAGES: Final = ("image", "image_url")
 _INPUT_DETAILS: Final = {
     "cache_read": "cache_read_tokens",
     "cache_creation": "cache_write_tokens",
@@ -44,6 +45,8 @@ def read_response(response: object, reply: ModelReply) -> None:
         chat.read_usage(metadata["token_usage"], reply)
     elif metadata.get("model_provider") == "anthropic" and metadata.get("usage"):
         messages.read_usage(metadata["usage"], reply)
+        blocks = get(message, "content") if isinstance(get(message, "content"), list) else ()
+        reply.bill.tools |= {str(get(block, "name")) for block in blocks if get(block, "type") in _SERVER_TOOLS}
     else:
         _read_blocks(get(message, "content"), reply)
         _add_usage(get(message, "usage_metadata"), reply)
@@ -103,7 +106,8 @@ def _read_metadata(metadata: Json, reply: ModelReply) -> None:
     provider = _once(metadata.get("model_provider"))
     reply.expects_end |= provider in _PROVIDERS_WITH_END_MARK
     if provider == "ollama":
-        reply.bill.is_complete = False
+        reply.bill.unlisted_fee = "your own server"
+    gemini.read_grounding(metadata.get("grounding_metadata"), reply)
     reply.set_model(_once(metadata.get("model_name") or metadata.get("model")))
     reply.bill.set_option("service_tier", _once(metadata.get("service_tier")))
     for name in _REASONS:
@@ -122,9 +126,15 @@ def _once(value: object) -> object:
 
 
 def _read_blocks(content: object, reply: ModelReply) -> None:
+    """Note the tools and images whose cost LangChain's counts leave out."""
     for block in content if isinstance(content, list) else ():
-        if get(block, "type") in _SERVER_TOOLS:  # LangChain's counts leave out what these cost
-            reply.bill.is_complete = False
+        kind = get(block, "type")
+        if kind in _SERVER_TOOLS:
+            reply.bill.unlisted_fee = "a provider's tool in LangChain"
+        elif kind in _IMAGES:
+            reply.bill.unlisted_fee = "an image in LangChain"
+        elif responses.is_tool(kind) and kind not in _OWN_TOOLS:
+            reply.bill.tools.add(kind)
 
 
 def _add_usage(reported: Json | None, reply: ModelReply) -> None:
@@ -141,7 +151,10 @@ def _add_usage(reported: Json | None, reply: ModelReply) -> None:
         counts[name] = counts.get(name, 0) + reported.get(name, 0)
     for field, names in (("input_token_details", _INPUT_DETAILS), ("output_token_details", _OUTPUT_DETAILS)):
         for detail, tokens in (reported.get(field) or {}).items():
-            for name in names.get(detail.removeprefix("priority_").removeprefix("flex_"), "").split():
+            plain_detail = detail.removeprefix("priority").removeprefix("flex").removeprefix("_")
+            if plain_detail not in ("", "text", *names):
+                reply.bill.report[f"{field}.{detail}"] = tokens
+            for name in names.get(plain_detail, "").split():
                 counts[name] = counts.get(name, 0) + (tokens or 0)
 
     usage = reply.usage
@@ -149,3 +162,4 @@ def _add_usage(reported: Json | None, reply: ModelReply) -> None:
     usage.output_tokens = counts["output_tokens"]
     usage.cache_read_tokens = counts.get("cache_read_tokens", 0)
     usage.cache_write_tokens = counts.get("cache_write_tokens", 0)
+    usage.reasoning_tokens = counts.get("output_reasoning_tokens", 0)

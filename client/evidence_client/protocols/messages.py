@@ -62,7 +62,10 @@ def _is_message(message: object) -> bool:
 def _read_block(block: object, reply: ModelReply) -> None:
     """Read a content block. A block of type `fallback` means that another model takes over."""
     read_block(block, reply)
-    if get(block, "type") == "fallback":
+    kind = get(block, "type")
+    if kind == "server_tool_use":
+        reply.bill.tools.add(str(get(block, "name")))
+    elif kind == "fallback":
         reply.fell_back = True
         reply.set_model(get(get(block, "to"), "model"))
 
@@ -89,7 +92,7 @@ def read_usage(reported: object, reply: ModelReply) -> None:
         # Anthropic bills fallback models, advisor models and context compaction at separate rates, and leaves their
         # tokens out of the totals.
         steps = iterations
-        bill.is_complete = False
+        bill.unlisted_fee = "a compaction or a further model"
     for step in steps:
         if step.get("type") == "fallback_message":
             reply.fell_back = True
@@ -101,6 +104,7 @@ def read_usage(reported: object, reply: ModelReply) -> None:
     usage.cache_write_tokens = _total(steps, "cache_creation_input_tokens")
     if count(report, "output_tokens") is not None:
         usage.output_tokens = _total(steps, "output_tokens")
+        usage.reasoning_tokens = count(report.get("output_tokens_details"), "thinking_tokens") or 0
 
 
 def _total(steps: list[Json], *names: str) -> int:

@@ -7,8 +7,6 @@ from evidence_client.fields import as_json, count, get, has, text
 from evidence_client.protocols.chat import stated_cost
 from evidence_client.responses import ModelReply, PayloadKind
 
-BILLED_TOOLS: Final = ("code_interpreter_call", "file_search_call", "image_generation_call")
-"""Tools whose fees are not included in the reported usage."""
 _LAST_EVENTS: Final = ("response.completed", "response.incomplete", "response.failed")
 
 
@@ -29,6 +27,8 @@ def read_response(response: object, reply: ModelReply) -> None:
         return
 
     _read_output(get(response, "output") or (), reply)
+    if (searches := count(get(get(response, "tool_usage"), "web_search"), "num_requests")) is not None:
+        reply.bill.counts["web_searches"] = searches  # one item may stand for several billed searches, or for none
     reply.finish(get(get(response, "incomplete_details"), "reason") or status)
     reply.bill.set_option("service_tier", get(response, "service_tier"))
     _read_usage(get(response, "usage"), reply)
@@ -55,15 +55,20 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.failed |= event == "response.failed"
 
 
+def is_tool(kind: object) -> bool:
+    """Return whether an output item stands for a tool. Only a shell that the provider hosts has its output here."""
+    return isinstance(kind, str) and (kind.endswith("_call") or kind == "shell_call_output")
+
+
 def _read_output(output: list[object] | tuple[()], reply: ModelReply) -> None:
     read_content(output, reply)
     searches = 0
     for item in output:
         kind = get(item, "type")
-        if kind == "web_search_call" and get(get(item, "action"), "type") in (None, "search"):
-            searches += 1
-        elif kind in BILLED_TOOLS:
-            reply.bill.is_complete = False
+        if kind == "web_search_call":
+            searches += get(get(item, "action"), "type") in (None, "search")
+        elif is_tool(kind):
+            reply.bill.tools.add(kind)
     reply.bill.counts["web_searches"] = searches
 
 
@@ -77,6 +82,7 @@ def _read_usage(reported: object, reply: ModelReply) -> None:
     usage.output_tokens = count(report, "output_tokens")
     usage.cache_read_tokens = count(details, "cached_tokens") or 0
     usage.cache_write_tokens = count(details, "cache_write_tokens") or 0
+    usage.reasoning_tokens = count(report.get("output_tokens_details"), "reasoning_tokens") or 0
     reply.bill.api = "responses"
     reply.bill.report = report
     reply.stated_cost = stated_cost(report)
