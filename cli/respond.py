@@ -141,6 +141,7 @@ def respond(  # noqa: PLR0913 - the options of the command
         compute_slow=partial(compute_in_child, slow, settings),
         refresh=partial(refresh_in_child, refreshing, settings),
         start_readout=ThreadPoolExecutor(thread_name_prefix="readouts").submit,
+        start_reading=ThreadPoolExecutor(1, "stories").submit,
         notifier=notifier,
         show=show,
         clock=Clock().now,

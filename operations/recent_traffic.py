@@ -1,6 +1,7 @@
 """Answers the status's questions about a flag's recent events, at a cost that does not grow with the flag's traffic."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from itertools import chain, takewhile
 from typing import Final
 
@@ -9,9 +10,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import HOUR, MINUTE, Instant
-from contracts.flags import ALLOWED_EARLINESS
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents
-from signals.responses import LateRequests
+from signals.incidents import Incident
+from signals.stories.spans import IncidentTraffic
+from signals.stories.story import story_times
+from signals.stories.traffic import TrafficReader, windows_to_read
 from sinks.committing.archives import read_closes_backwards, table_files
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
@@ -52,16 +55,11 @@ class RecentTraffic:
         while len(self._sampled) > 1 and self._rows_to_read() > MAX_SAMPLE_ROWS:
             self._sampled.pop()
 
-    def exposures(self, variations: Collection[str], since: Instant) -> LateRequests:
-        """Estimate the exposures of some variations from an event time on, in all partitions."""
-        times: list[Integers] = [np.empty(0, np.int64)]
-        for events in self._read(["kind", "variation"], max(since, self._since)):
-            is_exposure = DictionaryColumn.encode(events["kind"]).where("exposure".__eq__)
-            is_counted = is_exposure & DictionaryColumn.encode(events["variation"]).where(variations.__contains__)
-            times.append(to_microseconds(events["event_time"])[is_counted])
-        all_times = np.concatenate(times)
-        requests = len(all_times) * self._partitions // max(len(self._sampled), 1)
-        return LateRequests(requests, int(all_times.min(initial=NEVER)))
+    def of_incident(self, incident: Incident, now: Instant) -> IncidentTraffic:
+        """Return the recent part of an incident's traffic."""
+        since, until = story_times(incident, now)
+        sample = TrafficReader(self._storage, incident, (max(since, self._since), until)).read(self._sampled, now)
+        return replace(sample, scale=sample.scale * self._partitions / max(len(self._sampled), 1))
 
     def count(self, topic: str, published_after: Instant, recent_offsets: Mapping[int, int]) -> int:
         """Estimate how many events a topic has got since a time, which must be within `SAMPLE_SPAN`.
@@ -117,12 +115,9 @@ class RecentTraffic:
     def _read(self, columns: Sequence[str], since: Instant, manifests: Sequence[Manifest] = ()) -> Iterator[pa.Table]:
         """Yield the flag's events from an event time on. Tables are read only if a close may have decided some."""
         for manifest in manifests or self._sampled:
-            horizon = manifest.horizons.get(self._flag_key)
-            if horizon is None:
+            if self._flag_key not in manifest.horizons:
                 continue
-            last_window_end = horizon.decided_through + horizon.longest_window + ALLOWED_EARLINESS
-            may_have_closed = last_window_end > since or any(close.everything for close in manifest.closes)
-            windows = {self._flag_key: horizon.longest_window} if may_have_closed else {}
+            windows = windows_to_read(manifest, self._flag_key, since)
             event_filter = EventFilter(since, ["event_time", "unit_id", *columns], [self._flag_key], windows)
             for source, events in NewEvents(self._storage, event_filter).read([manifest]):
                 if source != UNIT_EVENTS_SOURCE:

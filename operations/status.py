@@ -245,7 +245,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
     is_overdue_problem = overdue is not None and overdue.needs_attention
 
     traffic = partial(RecentTraffic, storage, [*manifests.values()], now=now)
-    harm = [*_open_signals(storage, now)]
+    harm = [*_open_signals(storage, health, now)]
     flag_keys = {*flags.contracts.flags, *(flag for manifest in manifests.values() for flag in manifest.horizons)}
     has_all_topics = len(input_topics) == len(settings.topics)
     worker_problems = known_start_problems(settings, storage, input_topics, flags.contracts) if has_all_topics else ()
@@ -375,9 +375,9 @@ def _has_waited(partitions: Iterable[PartitionStatus], overdue_at: Instant) -> b
     return any(sum(partition.lag.values()) > sum(partition.held.values()) for partition in old)
 
 
-def _open_signals(storage: Storage, now: Instant) -> Iterator[OngoingHarm]:
+def _open_signals(storage: Storage, health: PipelineHealth, now: Instant) -> Iterator[OngoingHarm]:
     """Yield the open signals, severe and new first. A signal is a `StoppedHarm` if its variation is rolled back."""
-    statuses = IncidentReader(storage).read(now)
+    statuses = IncidentReader(storage).read(now, health.complete_through)
     status_of = {signal.id: status for status in statuses for signal in status.incident.signals}
     still_open = [signal for status in statuses for signal in status.incident.signals if signal.is_open(now)]
     still_open.sort(key=lambda signal: (signal.severity == "severe", signal.time), reverse=True)

@@ -6,6 +6,7 @@ from contracts.durations import Duration
 from responder.flag_services.base import HttpService
 from responder.flag_services.rollback import FlagService
 from responder.flag_services.splits import SplitService
+from responder.notifications.outbox import DRY_RUN_DIRECTORY
 from sinks.folders import Folder
 
 
@@ -34,4 +35,4 @@ class ResponsePolicy:
     @property
     def directory(self) -> str:
         """Where the lake records what was done and said. A dry run must not silence a real responder."""
-        return Folder.RESPONSES if self.apply else f"{Folder.RESPONSES}/dry-run"
+        return Folder.RESPONSES if self.apply else DRY_RUN_DIRECTORY

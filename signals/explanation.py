@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from contracts.durations import DAY, Instant
+from contracts.durations import DAY, HOUR, Instant
 from contracts.times import format_time
 from signals.backtest import backtest_rule, latest_contract, read_history, with_timeline
 from signals.concentration import locate_incident
@@ -15,6 +15,7 @@ from signals.rules.kinds import detectors_of
 from signals.rules.severe_issue import SevereIssueDetector
 from signals.signal import Signal
 from sinks.sql_text import literal
+from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.views import read_with_retries
 
 _WINDOWS_BEFORE: Final = 6  # windows before the signal that are shown
@@ -45,16 +46,19 @@ LIMIT {limit}"""
 def explain_incident(lake: str | Path, incident: Incident, signal: Signal, through: Instant = 0) -> dict[str, Any]:
     """Return the explanation of one of an incident's signals, with the incident and where it is.
 
-    Its curves go on beyond the time `through`, such as that of the incident's last stop.
+    Its curves go on beyond the time `through`, such as that of the incident's last stop. Then they also go back to
+    the incident's first signal, by an hour at most.
     """
     where = locate_incident(lake, latest_contract(lake, incident.flag_key), incident)
-    return explain_signal(lake, signal, through) | {"incident": incident.to_json(), "where": where}
+    first = max(incident.time, signal.time - HOUR) if through else signal.time
+    return explain_signal(lake, signal, (first, through)) | {"incident": incident.to_json(), "where": where}
 
 
-def explain_signal(lake: str | Path, signal: Signal, through: Instant = 0) -> dict[str, Any]:
+def explain_signal(lake: str | Path, signal: Signal, shown: tuple[Instant, Instant] = (NEVER, 0)) -> dict[str, Any]:
     """Return the signal, its rule with curves, a query, and traces of the units that are affected most.
 
     Rule and query are None if the rule or its exclusion no longer exists. `incidents` has a severe issue's reports.
+    The curves also cover the times `shown`.
     """
     contract = latest_contract(lake, signal.flag_key)
     details: dict[str, Any] = {"rule": None, "query": None, "traces": [], "incidents": None}
@@ -62,20 +66,21 @@ def explain_signal(lake: str | Path, signal: Signal, through: Instant = 0) -> di
         if detector.name != signal.rule:
             continue
         if not signal.is_about_excluded_users:
-            details = _explain_rule(lake, signal, detector.explaining(signal), through)
+            details = _explain_rule(lake, signal, detector.explaining(signal), shown)
         for watcher in watchers_of_exclusions(detector):
             if watcher.scope(signal.variation) == signal.scope:
-                details = _explain_rule(lake, signal, watcher, through)
+                details = _explain_rule(lake, signal, watcher, shown)
     return {"signal": signal.model_dump(mode="json", by_alias=True), "owner": contract.owner, **details}
 
 
-def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any], through: Instant) -> dict[str, Any]:
+def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any], shown: tuple[Instant, Instant]) -> dict[str, Any]:
+    first, through = shown
     bound = signal.evidence.bound
     # The flag file's threshold or kind of rule may have changed since the signal.
     if bound is not None and detector.bound is not None:
         detector = detector.with_rule(**{detector.bound_field: bound})
     length = min(signal.evidence.until - signal.evidence.since, DAY)
-    since = signal.time - _WINDOWS_BEFORE * length
+    since = min(signal.time - _WINDOWS_BEFORE * length, first - _WINDOWS_AFTER * length)
     until = max(signal.time, min(through, signal.time + DAY)) + _WINDOWS_AFTER * length
     since = min(since, signal.evidence.since) - wait_of(signal)
     history = read_history(lake, [detector], detector.contract.version, since, until)

@@ -1,46 +1,43 @@
 """What has been done about an incident, and whether it needs a person. Pure."""
 
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
-from typing import Self
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
 
-from contracts.durations import HOUR, Instant
+from contracts.durations import Instant
+from contracts.releases.steps import Step
 from contracts.times import to_microseconds
 from signals.incidents import Incident, is_gap
-from signals.responses import LateRequests, RollbackEvent, RollbackRecord
+from signals.responses import RollbackRecord
 from signals.signal import Signal
 from signals.store import IssueReview
+from signals.stories.spans import IncidentTraffic
+from signals.stories.story import Story
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class IncidentStatus:
-    """An incident with the lake's acknowledgements and rollbacks, which are both by signal ID."""
+    """An incident with the acknowledgements and its flag's rollbacks, which are both by signal ID."""
 
     incident: Incident
     reviews: Mapping[str, IssueReview] = field(default_factory=dict)
     rollbacks: Mapping[str, RollbackRecord] = field(default_factory=dict)
+    steps: Sequence[Step] = ()
+    traffic: IncidentTraffic | None = None
+    """These two are as in `Story`."""
 
-    @property
+    @cached_property
+    def story(self) -> Story:
+        return Story(self.incident, self.rollbacks, self.steps, self.traffic)
+
+    @cached_property
     def rollback(self) -> RollbackRecord | None:
-        """The newest rollback for any of its signals, unless a severe signal has followed it."""
-        signals = self.incident.signals
-        records = [self.rollbacks[signal.id] for signal in signals if signal.id in self.rollbacks]
-        newest = max(records, key=lambda record: record.status_at, default=None)
+        """The newest rollback for any of its signals, as the traffic shows it, unless a severe signal has followed."""
+        newest = self.story.rollback
         if newest is None:
             return None
-        later = [signal for signal in signals if signal.time > to_microseconds(newest.status_at)]
+        later = [signal for signal in self.incident.signals if signal.time > to_microseconds(newest.status_at)]
         return None if any(signal.severity == "severe" for signal in later) else newest
-
-    @property
-    def history(self) -> list[RollbackEvent]:
-        """Each stop and relapse, oldest first. Signals that share a rollback have the same events."""
-        records = [self.rollbacks[signal.id] for signal in self.incident.signals if signal.id in self.rollbacks]
-        return sorted({event for record in records for event in record.events}, key=lambda event: event.at)
-
-    @property
-    def changed_at(self) -> Instant:
-        """The time of the last stop or relapse; 0 if there was none."""
-        return max((to_microseconds(event.at) for event in self.history), default=0)
 
     @property
     def own_reviews(self) -> list[IssueReview]:
@@ -52,6 +49,10 @@ class IncidentStatus:
         return [review.signal for review in self.own_reviews if review.acknowledgement is None]
 
     def needs_attention(self, now: Instant) -> bool:
+        """Return whether it is unsettled, or has a severe issue that awaits an acknowledgement."""
+        return self.is_unsettled(now) or any(signal.is_severe_issue for signal in self.unacknowledged)
+
+    def is_unsettled(self, now: Instant) -> bool:
         """Return whether it is not over or awaits an acknowledgement, and no verified rollback has stopped it."""
         return any(self._is_unsettled(signal, now) for signal in self.incident.signals if not self.is_stopped(signal))
 
@@ -60,14 +61,6 @@ class IncidentStatus:
         rollback = self.rollback
         return rollback is not None and rollback.has_stopped(signal)
 
-    def with_traffic(self, requests_since: Callable[[Instant], LateRequests], now: Instant) -> Self:
-        """Compare its rollback with the last hour's traffic while a signal is open. Later traffic is a restart."""
-        rollback = self.rollback
-        if rollback is None or not any(signal.is_open(now) for signal in self.incident.signals):
-            return self
-        judged = rollback.with_traffic(lambda since: requests_since(max(since, now - HOUR)))
-        return replace(self, rollbacks={**self.rollbacks, judged.signal_id: judged})
-
     def _is_unsettled(self, signal: Signal, now: Instant) -> bool:
         if review := self.reviews.get(signal.id):
             return review.acknowledgement is None or signal.is_open(now)
@@ -75,5 +68,9 @@ class IncidentStatus:
 
 
 def by_attention(statuses: Iterable[IncidentStatus], now: Instant) -> list[IncidentStatus]:
-    """Sort incidents for a list: those that need attention first, and within both groups the newest first."""
-    return sorted(statuses, key=lambda status: (status.needs_attention(now), status.incident.time), reverse=True)
+    """Sort incidents for a list: the unsettled, then others that need attention, then the rest; the newest first."""
+
+    def urgency(status: IncidentStatus) -> tuple[bool, bool, Instant]:
+        return status.is_unsettled(now), status.needs_attention(now), status.incident.time
+
+    return sorted(statuses, key=urgency, reverse=True)

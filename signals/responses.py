@@ -1,30 +1,28 @@
 """What `evidence respond` records in the lake about its rollbacks, for readouts and pages."""
 
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
-from contracts.durations import Instant
 from contracts.releases.steps import BY_RESPONDER
-from contracts.times import to_datetime, to_microseconds
+from contracts.times import to_microseconds
 from signals.signal import Signal
 from sinks.folders import Folder
 from sinks.storage import Storage
 
 RollbackStatus = Literal["changed", "unverified", "still_exposed", "rolled_back"]
 
-UNDONE: Final = (
-    "the variation gets traffic again while its signal is open. Unless you have restarted it, stop it again, and find "
-    "what has restored the flag, such as a configuration sync"
+AFTER_RETURN: Final = (
+    "Unless you have restarted it, stop it again, and find what has restored the flag, such as a configuration sync"
 )
 
-
-BY_HAND: Final = "hand"
-"""Who has made a stop that only the traffic shows. It completes the words "stopped by"."""
+BY_UNKNOWN: Final = "unknown"
+"""Who has made a stop that only the traffic shows."""
 
 MAX_STRAY_REQUESTS: Final = 5
 """So many requests after a verified rollback are no relapse: a service may have had an old flag in its cache."""
@@ -36,72 +34,28 @@ class RollbackEvent(msgspec.Struct, frozen=True):
     at: datetime
     kind: Literal["stop", "relapse"]
     by: str | None = None
-    """For a stop: `the responder`, `hand`, or who has approved the stop of a release."""
-
-
-class LateRequests(NamedTuple):
-    """The requests that a variation has had since some time."""
-
-    requests: int
-    first_at: Instant
+    """For a stop: `the responder`, who has approved the stop of a release, or `unknown`."""
 
 
 class RollbackRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The newest stop of a signal's variation, and how far it has been verified.
 
-    A file has one status. `RollbackReader` folds a signal's files with `followed_by`, which adds the `history`.
+    The responder records only what it has done. `Story.rollback` adds what the traffic shows.
     """
 
     signal_id: str
     variation: str | None
     changed_at: datetime
-    """When the variation was stopped. In the file of a relapse, it is when the variation came back."""
+    """When the variation was stopped."""
     status: RollbackStatus
     status_at: datetime
     detail: str
     by: str | None = None
-    """Who has stopped it. It is null in a file that only continues the responder's rollback."""
+    """Who has stopped it, as in `RollbackEvent`. Null stands for the responder."""
     last_request: datetime | None = None
-    """Once it is verified: when the variation's last request began; null if that is unknown."""
+    """When the stopped variation's last request began; null if that is unknown."""
     history: tuple[RollbackEvent, ...] = ()
-
-    @property
-    def events(self) -> tuple[RollbackEvent, ...]:
-        """Each stop and relapse so far, oldest first."""
-        return self.history or (RollbackEvent(self.changed_at, "stop", self.by or BY_RESPONDER),)
-
-    def followed_by(self, later: RollbackRecord) -> RollbackRecord:
-        """Return the state after the signal's next file."""
-        events = [*self.events]
-        has_failed = later.status == "still_exposed"
-        stop = RollbackEvent(later.changed_at, "stop", later.by or BY_HAND)
-        if has_failed and self.status == "rolled_back":
-            events.append(RollbackEvent(later.changed_at, "relapse"))
-        elif not has_failed and (later.by or events[-1].kind == "relapse") and stop not in events:
-            events.append(stop)
-        elif later.status == self.status == "rolled_back":  # verified again, after a stray request or a restart
-            return replace(self, status_at=later.status_at, last_request=later.last_request or self.last_request)
-
-        # A restarted responder may not know when the flag was changed, so the stop's first file counts.
-        last_stop = next(event for event in reversed(events) if event.kind == "stop")
-        return replace(later, changed_at=last_stop.at, by=last_stop.by, history=(*events,))
-
-    def with_traffic(self, requests_since: Callable[[Instant], LateRequests]) -> RollbackRecord:
-        """Count a verified rollback as undone if its variation has had more than stray requests since.
-
-        That shows a relapse without a responder, and before the responder's grace period is over.
-        """
-        if self.status != "rolled_back":
-            return self
-        late = requests_since(to_microseconds(self.status_at))
-        if late.requests <= MAX_STRAY_REQUESTS:
-            return self
-        return self.followed_by(self.undone(to_datetime(late.first_at), f"It was verified, but {UNDONE}."))
-
-    def undone(self, at: datetime, detail: str) -> RollbackRecord:
-        """Return the file which says that the variation has come back."""
-        times = {"changed_at": at, "status_at": at}
-        return replace(self, status="still_exposed", detail=detail, by=None, last_request=None, history=(), **times)
+    """In the lake: the writes that have changed the flag. In a story: each stop and relapse, oldest first."""
 
     def has_stopped(self, signal: Signal) -> bool:
         """Return whether the rollback was verified after a signal about its variation was raised."""
@@ -126,9 +80,21 @@ class RollbackReader:
             with suppress(FileNotFoundError, msgspec.DecodeError):
                 self._records[name] = msgspec.json.decode(self._storage.read(name), type=RollbackRecord)
 
-        newest: dict[str, RollbackRecord] = {}
+        files = defaultdict[str, list[RollbackRecord]](list)
         for _, record in sorted(self._records.items()):
-            earlier = newest.get(record.signal_id)
-            first = replace(record, by=record.by or BY_RESPONDER, history=record.events)
-            newest[record.signal_id] = earlier.followed_by(record) if earlier else first
-        return newest
+            files[record.signal_id].append(record)
+        return {signal_id: _combine(records) for signal_id, records in files.items()}
+
+
+def _combine(files: Sequence[RollbackRecord]) -> RollbackRecord:
+    """Return a signal's newest status, with the writes of all its files. A restart forgets earlier writes."""
+    writes = {write for file in files for write in file.history}
+    for file in files:
+        # Up to 0.17.0, no file has a history. The first tells of a write, and so does the change by a release's stop.
+        is_write = file is files[0] if file.by is None else file.status == "changed" and file.by != BY_UNKNOWN
+        if is_write and not file.history:
+            writes.add(RollbackEvent(file.changed_at, "stop", file.by or BY_RESPONDER))
+
+    history = (*sorted(writes, key=lambda write: write.at),)
+    stop = history[-1] if history else RollbackEvent(files[0].changed_at, "stop", BY_UNKNOWN)
+    return replace(files[-1], changed_at=stop.at, by=stop.by, last_request=None, history=history)

@@ -17,9 +17,10 @@ from contracts.flags import Contract
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from contracts.times import parse_time_or_age
-from operations.incidents import IncidentReader
+from operations.incidents import IncidentReader, with_whole_story
 from pipeline.flag_files.directory import read_flag_files
 from pipeline.flag_files.in_use import with_steps
+from readout.show.story_words import list_events
 from runtime.clock import Clock
 from runtime.settings import load
 from signals.backtest import backtest as backtested
@@ -33,6 +34,7 @@ from signals.store import Acknowledgement, SignalStore
 from sinks.allocator import retain_freed_memory
 from sinks.committing.contract_store import planned_flag, releases_of
 from sinks.committing.lineage import read_lake_id
+from sinks.health_reader import HealthReader
 from sinks.storage import open_storage
 from sinks.storage.paths import is_dir
 
@@ -59,22 +61,25 @@ def signals(
             print_result(stored_signal.to_bytes().decode())
         return
 
-    statuses = {status.incident.id: status for status in IncidentReader(storage).read(Clock().now())}
+    now = Clock().now()
+    complete_through = HealthReader(storage).read(now).complete_through
+    statuses = {status.incident.id: status for status in IncidentReader(storage).read(now, complete_through)}
     if signal is None:
-        print_table(terminal.render_incidents([*statuses.values()], Clock().now()))
+        print_table(terminal.render_incidents([*statuses.values()], now))
         return
 
     incident, named_signal = _find_by_prefix([status.incident for status in statuses.values()], signal)
-    status = statuses[incident.id]
-    details = explain_incident(lake, incident, named_signal or incident.main_signal, status.changed_at)
-    rollback = status.rollback if named_signal is None or named_signal.id in status.rollbacks else None
+    status = with_whole_story(storage, statuses[incident.id], now)
+    details = explain_incident(lake, incident, named_signal or incident.main_signal, status.story.changed_at)
     if as_json:
-        print_result(json.dumps(details | {"rollback": msgspec.to_builtins(rollback)}, ensure_ascii=False))
+        rollback = status.rollback if named_signal is None or named_signal.id in status.rollbacks else None
+        story = {"rollback": rollback, "story": [event._asdict() for event in list_events(status)]}
+        print_result(json.dumps(details | msgspec.to_builtins(story), ensure_ascii=False))
     else:
-        print_table(terminal.render_incident(status, details["where"], Clock().now()))
+        print_table(terminal.render_incident(status, details["where"], now))
         releases = releases_of(storage, incident.flag_key)
         plan = planned_flag(storage, releases[-1]) if releases else None
-        print_table(terminal.render_explanation(details, Clock().now(), settings.trace_url, rollback, plan))
+        print_table(terminal.render_explanation(details, status, now, settings.trace_url, plan))
 
 
 def acknowledge(

@@ -16,14 +16,12 @@ from contracts.releases.planned_flags import PlannedFlag
 from contracts.text.formatting import amount, count_of
 from contracts.text.one_line import safe_text
 from contracts.times import format_time, to_datetime
-from readout.decide.explain.rollbacks import rollback_headline
 from readout.format import moment, trace_address
-from readout.show import incident_words
+from readout.show import incident_words, story_words
 from readout.show import signal_words as words
 from readout.show.signal_words import Json
 from signals.backtest.result import Backtest, RuleBacktest
 from signals.incident_status import IncidentStatus, by_attention
-from signals.responses import RollbackRecord
 from signals.signal import Signal
 
 _WIDTH: Final = 80  # columns of a chart
@@ -71,8 +69,13 @@ def render_incident(status: IncidentStatus, where: Json | None, now: Instant) ->
     )
     if where:
         text.append(f"{safe_text(''.join(incident_words.describe_place(where)))}\n", "bold")
-    for event in incident_words.list_events(status):
-        text.append(f"  {moment(event.at)}  {safe_text(event.text)}\n")
+    for event in story_words.list_events(status):
+        time = f"  {moment(event.at)}:{event.at:%S}  "
+        text.append(f"{time}{safe_text(event.text)}\n")
+        if event.detail:
+            text.append(f"{' ' * len(time)}{event.detail}\n", "dim")
+    if gap := story_words.describe_gap(status, now):
+        text.append(f"  {gap}\n", "dim")
     if len(incident.signals) == 1:
         return text
 
@@ -88,9 +91,9 @@ def render_incident(status: IncidentStatus, where: Json | None, now: Instant) ->
 
 def render_explanation(
     explanation: Json,
+    status: IncidentStatus,
     now: Instant,
     trace_url: str | None = None,
-    rollback: RollbackRecord | None = None,
     plan: PlannedFlag | None = None,
 ) -> RenderableType:
     """Return what happened, a chart of it, what to do, traces of affected units, and how to see the events.
@@ -99,23 +102,23 @@ def render_explanation(
     """
     signal = explanation["signal"]
     rule = explanation["rule"]
+    headline = story_words.headline(status, now)
     header = Text.assemble(
         (safe_text(signal["flagKey"]), "bold"),
         f"  {safe_text(signal['rule'])}, {words.moment(signal['time'])} UTC, ",
-        (words.describe_end(signal, now), "" if signal["ended"] or rollback else "bold red"),
+        (words.describe_end(signal, now), "" if signal["ended"] or headline else "bold red"),
         "\n\n",
-        (f"{rollback_headline(rollback, to_datetime(now))}\n" if rollback else "", "bold underline"),
-        (safe_text(signal["summary"]), "" if rollback else "bold underline"),
+        (f"{safe_text(headline)}\n" if headline else "", "bold underline"),
+        (safe_text(signal["summary"]), "" if headline else "bold underline"),
         "\n",
     )
     if "unread" in signal["evidence"]["numbers"]:  # the pipeline has stalled; the variation is not at fault
         return Group(header, Text("What is stuck, and how to fix it: evidence status"))
     parsed = Signal.model_validate(signal)
-    title, action = incident_words.next_action(parsed, rollback, plan)
     rows = {
         "Other variations": words.describe_other_variations(rule, signal) if rule else None,
-        "What was done": rollback.detail if rollback else None,
-        title: action,
+        "What was done": story_words.what_was_done(status),
+        **incident_words.next_actions(parsed, status, plan),
         "For one segment": incident_words.action_for_segment(parsed, plan),
         "Afterwards": parsed.action.aftercare,
         "Who decides": explanation["owner"] or "nobody is named in the flag file",

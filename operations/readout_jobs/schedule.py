@@ -34,9 +34,9 @@ _MAX_SHARED_AGE_S: Final = 60.0
 StartReadout = Callable[[Callable[[], ComputedReadout]], Future[ComputedReadout]]
 
 
-def run_at_once(work: Callable[[], ComputedReadout]) -> Future[ComputedReadout]:
+def run_at_once[Result](work: Callable[[], Result]) -> Future[Result]:
     """Compute in the calling thread: a `StartReadout` for simulated time."""
-    future = Future[ComputedReadout]()
+    future = Future[Result]()
     future.set_result(work())
     return future
 

@@ -1,7 +1,7 @@
 """Reads the content of the pages from the lake. Every function blocks, so it runs in a thread or a child process."""
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -11,6 +11,7 @@ import msgspec
 from contracts.errors import DamagedFile, UnknownUnit
 from contracts.flags import Contract
 from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from contracts.times import to_datetime
 from operations.incidents import IncidentReader
 from operations.live_facts import create_live_facts
@@ -53,8 +54,12 @@ class SiteCatalog:
     """The current flag file of each flag."""
     plans: Mapping[str, PlannedFlag]
     """The flags that have a release plan."""
+    steps: Callable[[str], Sequence[Step]]
+    """Returns a flag's known release steps, also if it no longer has a plan."""
     manifests: Sequence[Manifest] | None
     """None while they cannot be read."""
+    complete_through: datetime | None
+    """How far the lake was before the manifests were read."""
     reads: SharedReads
     """The listings behind the catalog, for the readouts that it shows to be due."""
 
@@ -73,7 +78,8 @@ class CatalogReader:
         self._storage = open_storage(lake)
         self._contracts = ContractStore(self._storage)
         self._incidents = IncidentReader(self._storage)
-        self._inputs = ReadoutInputsReader(lake, health)
+        self._health = health or HealthReader(self._storage)
+        self._inputs = ReadoutInputsReader(lake, self._health)
         self._stored: Sequence[Contract] = ()
         self._named_versions: set[str] = set()
 
@@ -84,6 +90,7 @@ class CatalogReader:
             return self._read(reads)
 
     def _read(self, reads: SharedReads) -> SiteCatalog:
+        complete_through = self._health.judge(Clock().now()).complete_through  # first, since the lake goes on
         experiments: dict[str, set[str | None]] = {}
         current: dict[str, Contract] = {}
         for contract in self._stored_contracts():
@@ -91,6 +98,8 @@ class CatalogReader:
             current[contract.flag_key] = contract
         released = read_released(self._contracts)
         current.update(released.book.flags)
+        if released.has_had_plans and not released.planned:  # else that has read the steps
+            self._contracts.steps.refresh()
 
         inputs = {}
         manifests = None
@@ -101,11 +110,13 @@ class CatalogReader:
 
         return SiteCatalog(
             experiments=experiments,
-            statuses=self._incidents.read(Clock().now()),
+            statuses=self._incidents.read(Clock().now(), complete_through),
             inputs=inputs,
             contracts=current,
             plans=released.planned,
+            steps=self._contracts.steps.known,
             manifests=manifests,
+            complete_through=complete_through,
             reads=reads,
         )
 

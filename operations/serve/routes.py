@@ -14,6 +14,7 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from contracts.durations import MINUTE
 from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
 from operations.serve.content import render_unit
 from operations.serve.readouts import CachedReadout
@@ -192,23 +193,28 @@ class SiteRoutes:
         [(incident, named_signal)] = matches
         signal = named_signal or incident.main_signal
 
-        status = catalog.status_of(incident)
-        render_page = partial(incident_page, status, signal, Clock().now(), plan=catalog.plans.get(incident.flag_key))
+        whole = await self._site.with_whole_story(catalog.status_of(incident))
+        status = whole or catalog.status_of(incident)
+        plan = catalog.plans.get(incident.flag_key)
+        render_page = partial(incident_page, status, signal, Clock().now(), plan=plan, has_story=whole is not None)
+        changed_at = math.ceil(status.story.changed_at / MINUTE) * MINUTE
 
         def explain() -> tuple[datetime | None, dict[str, Any]]:
             through = self._site.health().complete_through  # first, since the lake goes on during the queries
-            return through, explain_incident(self._site.settings.lake, incident, signal, status.changed_at)
+            return through, explain_incident(self._site.settings.lake, incident, signal, changed_at)
 
         # A cache entry keeps its arguments.
-        key = ("signal", signal.id, len(incident.signals), incident.ended, status.changed_at)
+        key = ("signal", signal.id, len(incident.signals), incident.ended, changed_at)
         try:
             (through, details), entry = await asyncio.wait_for(self._site.detail_with_units(key, explain), _CHART_S)
         except TimeoutError:
             return self._live_html(render_page("The chart is being computed."), self._site.catalog.age, _PENDING_S)
         except EvidenceError as error:
             return self._live_html(render_page(f"There is no chart: {error}."), self._site.catalog.age)
-        page = render_page(details, self._site.settings.trace_url, complete_through=through)
-        return self._live_html(page, entry.age)
+        page = render_page(
+            details, self._site.settings.trace_url, complete_through=through, charted_at=entry.computed_at
+        )
+        return self._live_html(page, self._site.catalog.age, math.inf if whole else _PENDING_S)
 
     async def _dead_letters(self, request: web.Request) -> web.Response:
         """Serve the page of dead letters, of one flag or of all flags."""

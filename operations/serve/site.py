@@ -5,6 +5,7 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from typing import Any, Final
@@ -12,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from contracts.durations import DAY
-from contracts.errors import EvidenceError, StorageUnavailable, UnknownFlag
+from contracts.errors import DamagedFile, EvidenceError, StorageUnavailable, UnknownFlag
 from contracts.times import to_datetime
 from operations.readout_jobs.local_flag import local_flag_file
 from operations.serve.cache import CachedResult
@@ -28,6 +29,11 @@ from readout.observe.live.activity import ActivityReader
 from readout.pipeline_result import PipelineOverview
 from runtime.clock import Clock
 from runtime.settings import Settings
+from signals.incident_status import IncidentStatus
+from signals.stories.spans import IncidentTraffic
+from signals.stories.story import story_times
+from signals.stories.traffic import TrafficReader
+from sinks.committing.lineage import newest_manifests
 from sinks.folders import Folder
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PipelineHealth
@@ -148,6 +154,35 @@ class SiteContent:
     def _read_activity(self, reader: ActivityReader) -> RecentActivity:
         through = self.health().complete_through  # first, since the lake goes on during the read
         return msgspec.structs.replace(reader.read(Clock().now()), complete_through=through)
+
+    async def with_whole_story(self, status: IncidentStatus) -> IncidentStatus | None:
+        """Return a status with all the traffic of its incident; None while that is being read, or cannot be read.
+
+        Waits up to a second for a newer result.
+        """
+        incident = status.incident
+        if not status.story.is_about_traffic:
+            return status
+        times = story_times(incident, Clock().now())
+        key = ("traffic", incident.id, times)
+        if key not in self._details:
+            reader = TrafficReader(self._storage, incident, times)
+            self._details[key] = CachedResult(partial(self._read_traffic, reader), self._storage)
+
+        entry: CachedResult[IncidentTraffic] = self._details[key]
+        if entry.staleness > self.live_s:
+            await asyncio.wait([entry.refresh(self._threads["live"])], timeout=_RETRY_S)
+        if entry.value is None:
+            return None
+        return replace(status, steps=(await self.current_catalog()).steps(incident.flag_key), traffic=entry.value)
+
+    def _read_traffic(self, reader: TrafficReader) -> IncidentTraffic:
+        catalog = self.catalog.result()
+        try:
+            traffic = reader.read(catalog.manifests or newest_manifests(self._storage), Clock().now())
+        except FileNotFoundError as error:
+            raise DamagedFile(f"the lake lacks {error.filename}; see evidence status") from None
+        return traffic.complete_through(catalog.complete_through)
 
     async def all_readouts(self, timeout_s: float) -> list[CachedReadout]:
         """Return each flag's cache entry. The first requests wait up to `timeout_s` for all readouts."""

@@ -1,7 +1,8 @@
 """Reads the part of a readout that changes within minutes: steps, rollbacks, the guard chain and the last hour."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from msgspec import structs
@@ -20,13 +21,16 @@ from readout.observe.traffic.early_traffic import find_early_traffic
 from readout.observed import (
     ObservedRelease,
 )
+from signals.incidents import incidents_of
 from signals.responses import RollbackReader, RollbackRecord
+from signals.stories.story import Story
+from signals.stories.traffic import read_traffic
 from sinks.committing.contract_store import ContractStore, planned_flag
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PipelineHealth
 from sinks.responder_presence import read_presences
 from sinks.retention_record import recorded_policy
-from sinks.storage import open_storage
+from sinks.storage import Storage, open_storage
 from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.experiments.retention_needs import find_shortfalls
 from unit_metrics.tasks.reader import SnapshotReader
@@ -85,7 +89,8 @@ def _add_running_state(
 
     activity = read_activity(storage, contract, now_us)
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
-    rollbacks = rollbacks_in_effect(observed.signals, rollback_records, experiment.traffic, activity)
+    read_rollback = partial(_read_rollback, storage, metadata, rollback_records, now_us)
+    rollbacks = rollbacks_in_effect(observed.signals, read_rollback, experiment.traffic, activity)
     stopped_at = _rollback_time(rollbacks, last_step)
     health = read_model_health(storage, contract, activity, metadata.reviews, now_us, planned=winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
@@ -107,6 +112,18 @@ def _add_running_state(
         rollbacks=rollbacks,
         protection=protection.under(pipeline.guard_of(observed.flag_key)),
     )
+
+
+def _read_rollback(
+    storage: Storage, metadata: FlagMetadata, records: Mapping[str, RollbackRecord], now: Instant, signal_id: str
+) -> RollbackRecord | None:
+    """Return a signal's rollback as the story of its incident has it."""
+    if signal_id not in records:
+        return None
+    incidents = incidents_of(metadata.signals)
+    [incident] = (incident for incident in incidents if any(signal.id == signal_id for signal in incident.signals))
+    story = Story(incident, records, metadata.steps, read_traffic(storage, incident, now))
+    return structs.replace(story.rollback or records[signal_id], signal_id=signal_id)
 
 
 def _rollback_time(rollbacks: Sequence[RollbackRecord], last_step: Step | None) -> Instant | None:

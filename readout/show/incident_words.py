@@ -2,84 +2,36 @@
 
 from collections import Counter
 from collections.abc import Mapping
-from datetime import datetime
-from typing import Any, Literal, NamedTuple
+from typing import Any
 
 from contracts.durations import Instant
 from contracts.releases.commands import command
 from contracts.releases.planned_flags import PlannedFlag
-from contracts.releases.steps import BY_RESPONDER
 from contracts.text.formatting import count_of, duration, share
 from contracts.times import to_datetime
 from readout import format as figures
 from readout.show.live_words import how_to_restart
 from signals.incident_status import IncidentStatus
 from signals.incidents import Incident
-from signals.responses import BY_HAND, RollbackEvent, RollbackRecord
+from signals.responses import BY_UNKNOWN
 from signals.signal import Signal
 
 
-class IncidentEvent(NamedTuple):
-    """A line of an incident's course."""
-
-    at: datetime
-    kind: Literal["signal", "stop", "relapse", "end"]
-    text: str
-
-
-def list_events(status: IncidentStatus) -> list[IncidentEvent]:
-    """Return an incident's first signal, each stop and relapse, and the end of its harm; nothing if it had no stop.
-
-    If a rollback is undone after its signal has ended, only a new signal shows the relapse.
-    """
-    if not status.history:
-        return []
-    name = status.incident.variation or "the candidate"
-    events = [IncidentEvent(event.at, event.kind, _describe_event(event, name)) for event in status.history]
-    for signal in status.incident.signals:
-        time = to_datetime(signal.time)
-        previous = max(
-            (event for event in events if event.at < time or (event.at == time and event.kind != "stop")), default=None
-        )
-        if previous is None:
-            events.append(IncidentEvent(time, "signal", f"The rule {signal.rule} raised a signal."))
-        elif previous.kind == "stop" and _shows_new_harm(status, signal):
-            text = f"The harm came back, and the rule {signal.rule} raised another signal."
-            events.append(IncidentEvent(time, "relapse", text))
-    events.sort(key=lambda event: (event.at, event.kind != "signal"))
-
+def next_actions(signal: Signal, status: IncidentStatus, plan: PlannedFlag | None) -> dict[str, str]:
+    """Return what to do, by title: how to stop the harm, or after a stop how to restart."""
+    story = status.story
     rollback = status.rollback
-    if rollback and rollback.status == "rolled_back" and rollback.last_request:
-        last_request = f"{rollback.last_request:%H:%M:%S}"
-        text = f"The harm has ended: the last request of {name} began at {last_request}."
-        events.append(IncidentEvent(max(rollback.last_request, events[-1].at), "end", text))
-    return events
+    restart = {"To restart": how_to_restart(signal.flag_key, has_plan=plan is not None)}
+    if rollback and rollback.status != "still_exposed" and story.state != "restarted":
+        return restart
 
-
-def _shows_new_harm(status: IncidentStatus, signal: Signal) -> bool:
-    """Return whether a signal is severe, and no earlier rollback covers it."""
-    record = status.rollbacks.get(signal.id)
-    return signal.severity == "severe" and (record is None or record.events[0].at >= to_datetime(signal.time))
-
-
-def _describe_event(event: RollbackEvent, variation: str) -> str:
-    if event.kind == "relapse":
-        return f"The rollback was undone: {variation} got traffic again."
-    if event.by == BY_HAND:
-        return f"Someone stopped {variation} by hand."
-    if event.by == BY_RESPONDER:
-        return f"The responder rolled {variation} back."
-    return f"The release was stopped by {event.by}."
-
-
-def next_action(signal: Signal, rollback: RollbackRecord | None, plan: PlannedFlag | None) -> tuple[str, str]:
-    """Return the title and the text of what to do: how to stop the harm, or after a rollback how to restart."""
-    if rollback and rollback.status != "still_exposed":
-        return "To restart", how_to_restart(signal.flag_key, has_plan=plan is not None)
     stop_command = plan.stop_command(signal.variation) if plan and signal.asks_for_stop else None
     action = stop_command or signal.action.immediate or "The flag file does not say (rollbackAction.immediate)."
-    only_asks = signal.severity == "warning" and (signal.kind == "severe_issue" or signal.unusual)
-    return "What to do" if only_asks else "To stop at once", action
+    if signal.severity == "warning" and (signal.kind == "severe_issue" or signal.unusual):
+        return {"What to do": action}
+    if story.state in {"stopped", "silent"}:  # a variation that hangs, or has no users right now, is silent too
+        return {"If it is still served": action} | restart
+    return {"To stop it again" if story.state == "restarted" else "To stop at once": action}
 
 
 def action_for_segment(signal: Signal, plan: PlannedFlag | None) -> str | None:
@@ -99,11 +51,17 @@ def describe_status(status: IncidentStatus, now: Instant) -> str:
 
 
 def _describe_course(status: IncidentStatus, now: Instant) -> str:
-    """Say whether an incident was rolled back, continues, has been quiet for less than an hour, or is over."""
+    """Say whether an incident was stopped, continues, has been quiet for less than an hour, or is over."""
     incident = status.incident
+    state = None if incident.is_over(now) else status.story.state
+    stop = status.story.last_stop
+    if state == "restarted":
+        return "has requests again"
     if all(map(status.is_stopped, incident.signals)):
-        return "rolled back"
-    if incident.ended is None or incident.ended > now:
+        return "stopped" if status.rollback and status.rollback.by == BY_UNKNOWN else "rolled back"
+    if state == "stopped" and stop and not status.rollback:
+        return f"no requests since {figures.clock_time(stop.at, to_datetime(incident.time))}"
+    if incident.ended is None or incident.ended > now or state == "relapsed":
         has_failed = status.rollback and status.rollback.status == "still_exposed"
         return "continues, the rollback has failed" if has_failed else "continues"
     time = figures.clock_time(to_datetime(incident.ended), to_datetime(incident.time))

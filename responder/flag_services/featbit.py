@@ -16,6 +16,7 @@ from responder.flag_services.api import Forbidden
 from responder.flag_services.base import HttpService, Json, find_harmful, find_target, parse_timestamp, url_path
 from responder.flag_services.rollback import (
     FlagServiceUnavailable,
+    NoChange,
     RollbackRefused,
     RollbackRequest,
     malformed_answers_as_outage,
@@ -63,9 +64,6 @@ class FeatBit(HttpService):
             len(users["keyIds"]) for users in flag.get("targetUsers") or () if users["variationId"] in harmful
         )
         except_users = f", except {targeted_users:,} who are targeted individually" if targeted_users else ""
-        rollback.authorize(
-            self._changed_at(rollback, flag), "change the flag in FeatBit", rollback.target_title + except_users
-        )
 
         rules = {"/fallthrough": flag["fallthrough"]}
         rules |= {f"/rules/{index}": rule for index, rule in enumerate(flag.get("rules") or ())}
@@ -76,6 +74,12 @@ class FeatBit(HttpService):
         }
         if flag.get("disabledVariationId") in harmful:
             changes["/disabledVariationId"] = target
+        if rollback.apply and not changes and not targeted_users:
+            return NoChange("No rule in FeatBit serves the variation any more")
+
+        rollback.authorize(
+            self._changed_at(rollback, flag), "change the flag in FeatBit", rollback.target_title + except_users
+        )
         self._patch(path, flag["revision"], changes)
         warning = ". Delete its scheduled changes, which could serve it again" if self._has_schedule(path) else ""
         return f"Replaced the variation in FeatBit, so its users get {rollback.target_title}{except_users}{warning}"

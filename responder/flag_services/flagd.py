@@ -19,11 +19,12 @@ from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
 from responder.flag_services.base import find_harmful, find_target
 from responder.flag_services.flagd_splits import read_targeting, write_targeting
-from responder.flag_services.flagd_targeting import gives_only, replace_variants, variant_name
+from responder.flag_services.flagd_targeting import gives_only, may_give, replace_variants, variant_name
 from responder.flag_services.rollback import (
     CODE_DEFAULT,
     FlagDisabled,
     FlagServiceUnavailable,
+    NoChange,
     RollbackRefused,
     RollbackRequest,
 )
@@ -141,8 +142,12 @@ class FlagdFile:
             raise RollbackRefused(f"the flag is disabled in {path.name}, so users get {CODE_DEFAULT}; change that")
 
         edited_at = self._versions[key].edited_at
+        parts = flag.keys() & {"defaultVariant", "targeting"}
+        if rollback.apply and not any(may_give(flag[part], harmful) for part in parts):
+            return NoChange(f"No rule in {self._path.name} serves the variation any more")
+
         rollback.authorize(edited_at, f"change the flag in {path.name}", rollback.target_title)
-        for part in flag.keys() & {"defaultVariant", "targeting"}:
+        for part in parts:
             rule = json.loads(json.dumps(flag[part]))  # a copy, because flags may share a rule through a YAML anchor
             flag[part] = replace_variants(rule, harmful, target)
         is_target_default = variant_name(flag.get("defaultVariant")) == target

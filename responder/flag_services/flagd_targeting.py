@@ -35,6 +35,17 @@ def gives_only(rule: Rule, variant: str) -> bool:
     return not _is_computed(rule) and all(gives_only(arguments[index], variant) for arguments, index in _branches(rule))
 
 
+def may_give(rule: Rule, variants: Collection[str]) -> bool:
+    """Return whether a user may get one of these variants. A share with the weight 0 has no users."""
+    if not isinstance(rule, dict):
+        return variant_name(rule) in variants
+    if _is_computed(rule):
+        return True
+    unused = [bucket for bucket in rule.get("fractional", []) if isinstance(bucket, list) and bucket[1:] == [0]]
+    results = (arguments[index] for arguments, index in _branches(rule) if arguments not in unused)
+    return any(may_give(result, variants) for result in results)
+
+
 def _is_computed(rule: Rule) -> bool:
     """Return whether the rule does not list its results, as with `var` or `$ref`."""
     return bool(rule.keys() - {"if", "fractional"})

@@ -13,6 +13,7 @@ from responder.flag_services.base import HttpService, Json, check_environment, p
 from responder.flag_services.rollback import (
     CODE_DEFAULT,
     FlagServiceUnavailable,
+    NoChange,
     RollbackRefused,
     RollbackRequest,
     malformed_answers_as_outage,
@@ -40,9 +41,12 @@ class GrowthBook(HttpService):
         rollback.check_disabling()
         rollback.authorize(self._changed_at(rollback, path, feature), "disable the feature in GrowthBook", _SERVED)
 
+        was_enabled = feature["environments"][self.environment]["enabled"]
         change = {"environments": {self.environment: False}, "reason": rollback.signal.summary}
         self.api.send("POST", f"{path}/toggle", change)
         self._last_seen.pop(rollback.signal.flag_key, None)  # a restart may restore the same settings
+        if not was_enabled:
+            return NoChange(f"The feature was already disabled in GrowthBook, so users get {_SERVED}")
         return f"Disabled the feature in GrowthBook, so users get {_SERVED}"
 
     def _read(self, key: str) -> tuple[str, Json]:

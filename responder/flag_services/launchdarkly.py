@@ -10,7 +10,7 @@ from contracts.releases.steps import Step
 from responder.flag_services.api import BadRequest, Forbidden
 from responder.flag_services.base import HttpService, Json, check_environment, find_harmful, find_target, url_path
 from responder.flag_services.launchdarkly_splits import read_targeting, write_targeting
-from responder.flag_services.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
+from responder.flag_services.rollback import FlagServiceUnavailable, NoChange, RollbackRefused, RollbackRequest
 from responder.flag_services.splits import ServiceSplit, interpret_targeting, new_default, new_seed
 
 _SEMANTIC_PATCH: Final = "application/json; domain-model=launchdarkly.semanticpatch"
@@ -41,10 +41,10 @@ class LaunchDarkly(HttpService):
         if not served:
             return self._turn_off(rollback, flag, target)
 
-        rollback.authorize(state["lastModified"] * 1000, "replace the variation in LaunchDarkly", rollback.target_title)
         patch = [*_replacements(state, harmful, target)]
-        if not patch:
-            return "No rule in LaunchDarkly serves the variation any more"
+        if rollback.apply and not patch:
+            return NoChange("No rule in LaunchDarkly serves the variation any more")
+        rollback.authorize(state["lastModified"] * 1000, "replace the variation in LaunchDarkly", rollback.target_title)
         try:
             warning = self._force_patch(key, self._in_environment(patch))
         except RollbackRefused:

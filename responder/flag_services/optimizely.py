@@ -5,7 +5,7 @@ from http import HTTPStatus
 from typing import Final
 
 from responder.flag_services.base import HttpService, Json, find_target, parse_timestamp, url_path
-from responder.flag_services.rollback import RollbackRefused, RollbackRequest
+from responder.flag_services.rollback import NoChange, RollbackRefused, RollbackRequest
 
 _SWITCH: Final = {"on": True, "off": False}  # the variations that every flag has
 
@@ -38,14 +38,14 @@ class Optimizely(HttpService):
         rules = _enabled_rules(ruleset, harmful)
         change = f"{len(rules)} of the flag's rules in Optimizely"
         served = f"the default, {default}, unless another rule applies"
-        rollback.authorize(parse_timestamp(ruleset["updated_time"]), f"disable {change}", served)
-
         escaped_keys = [key.replace("~", "~0").replace("/", "~1") for key in rules]  # as JSON Pointer requires
         patch = [_replace_operation(f"/rules/{key}/enabled", value=False) for key in escaped_keys]
         if default != ruleset["default_variation_key"]:
             patch.append(_replace_operation("/default_variation_key", value=default))
-        if not patch:
-            return f"The variation's rules in Optimizely are already disabled, so their users get {served}"
+        if rollback.apply and not patch:
+            return NoChange(f"The variation's rules in Optimizely are already disabled, so their users get {served}")
+
+        rollback.authorize(parse_timestamp(ruleset["updated_time"]), f"disable {change}", served)
         new_ruleset = json.loads(self.api.send("PATCH", path, patch, "application/json-patch+json"))
         if new_ruleset.get("default_variation_key") != default or _enabled_rules(new_ruleset, harmful):
             raise RollbackRefused("Optimizely has not applied the change; check whether changes need approval")

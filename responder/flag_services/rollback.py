@@ -46,6 +46,12 @@ class ChangeUnconfirmed(FlagServiceUnavailable):
     """A change was sent without a proper answer, so the flag service may have applied it."""
 
 
+class NoChange(str):
+    """What a rollback says if the flag did not serve the variation, so that the responder has not stopped it."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True)
 class RollbackRequest:
     """A request to stop serving the variation of a signal."""
@@ -119,7 +125,7 @@ class FlagService(Protocol):
     """A service that manages feature flags."""
 
     def roll_back(self, rollback: RollbackRequest) -> str:
-        """Change the flag, and say what was done. Raises RollbackRefused or FlagServiceUnavailable."""
+        """Change the flag, and say what was done; see `NoChange`. Raises RollbackRefused or FlagServiceUnavailable."""
 
 
 @runtime_checkable

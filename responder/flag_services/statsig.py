@@ -6,7 +6,7 @@ from typing import ClassVar, Final
 from contracts.durations import Instant
 from responder.flag_services.api import NotFound
 from responder.flag_services.base import HttpService, Json, url_path
-from responder.flag_services.rollback import RollbackRefused, RollbackRequest
+from responder.flag_services.rollback import NoChange, RollbackRefused, RollbackRequest
 
 _DEFAULTS: Final = (
     "Statsig's default values, which the responder cannot read and which may differ from control's values"
@@ -47,6 +47,8 @@ class Statsig(HttpService):
         gate = self.api.get(path)["data"]
         rollback.check_disabling()
         served = "false, also in the rules of other gates and experiments that refer to it"
+        if rollback.apply and gate.get("isEnabled") is False:
+            return NoChange(f"The gate is already disabled in Statsig, so users get {served}")
         rollback.authorize(_changed_at(gate), "disable the gate in Statsig", served)
         self.api.send("PUT", f"{path}/disable")
         return f"Disabled the gate in Statsig, so users get {served}"

@@ -10,7 +10,7 @@ from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
 from responder.flag_services.api import BadRequest, NotFound
 from responder.flag_services.base import HttpService, Json, check_environment, parse_timestamp, url_path
-from responder.flag_services.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
+from responder.flag_services.rollback import CODE_DEFAULT, NoChange, RollbackRefused, RollbackRequest
 from responder.flag_services.splits import (
     ServiceSplit,
     Targeting,
@@ -53,6 +53,8 @@ class Unleash(HttpService):
                 replacements = _replacement_variants(request, active_strategies(environment))
                 if replacements is None:
                     continue
+                if request.apply and not replacements:
+                    return NoChange("No strategy in Unleash serves the variant any more")
                 request.authorize(changed_at, "replace the variant in Unleash", request.target_title)
                 for strategy_id, variants in replacements.items():
                     patch = [{"op": "replace", "path": "/variants", "value": variants}]
@@ -63,6 +65,8 @@ class Unleash(HttpService):
         if dependent_flags:
             served += f", and lose the flags that depend on it: {', '.join(dependent_flags)}"
         rollback.check_disabling()
+        if rollback.apply and environment.get("enabled") is False:
+            return NoChange(f"The flag is already disabled in Unleash, so users get {served}")
         rollback.authorize(changed_at, "disable the flag in Unleash", served)
         self.api.send("POST", self._path(key, "off"))
         return f"Disabled the flag in Unleash, so users get {served}"

@@ -27,6 +27,8 @@ from sinks.storage import Storage
 CLAIM_TIME: Final = MINUTE
 """How long a responder waits for another responder's delivery before it sends the notification itself."""
 
+DRY_RUN_DIRECTORY: Final = f"{Folder.RESPONSES}/dry-run"
+
 _CLAIM: Final = ".claim-"
 _OPEN: Final = ".open"
 
@@ -107,7 +109,9 @@ class Outbox:
             if now < waiting.claim_at or name not in self._waiting:
                 continue
             with suppress(StorageUnavailable):
-                if self._deadline.call(partial(self._storage.exists, name)):
+                # A dry run cannot end the lasting problem of another responder, so that file would silence it for good.
+                names = [name] if name == waiting.notification.subject else names_to_check(name)
+                if any(self._deadline.call(partial(self._storage.exists, other)) for other in names):
                     del self._waiting[name]
                     continue
                 claim = f"{name}{_CLAIM}{waiting.claim_number}"
@@ -226,6 +230,11 @@ class Outbox:
                     self._deadline.call(partial(self._storage.create_once, name, b"sent"))
                 self._delivered.remove(name)
                 self._unrecorded.discard(name)
+
+
+def names_to_check(name: str) -> list[str]:
+    """Return the files that record a response. A dry run repeats nothing that a responder with --apply has done."""
+    return [*dict.fromkeys([name, name.replace(DRY_RUN_DIRECTORY, Folder.RESPONSES, 1)])]
 
 
 def _subject_of(file: str) -> str:

@@ -39,7 +39,6 @@ from responder.release.notices import (
     step_notice,
 )
 from responder.release.problems import find_problems
-from responder.release.relapses import RelapseRecorder
 from responder.release.situation import ReleaseSituation
 from responder.release.witnesses import ReleaseWitnesses
 from responder.rollbacks.state import Rollback
@@ -81,7 +80,6 @@ class ReleaseConductor:
         self._policy = witnesses.policy
         self._tracker = witnesses.tracker
         self._outbox = Outbox(witnesses.storage, notifier)
-        self._relapses = RelapseRecorder(witnesses)
         self._show = show
         self._failures = Failures()
         self._visits: dict[str, _Visit] = {}
@@ -197,7 +195,6 @@ class ReleaseConductor:
                 situation.served, tuple(problems), situation.flag.file.version, situation.service.audiences
             )
             write_check(self._witnesses.storage, flag_key, check)
-            self._relapses.update(situation, problems)
 
     def _resolve(self, situation: ReleaseSituation, notices: Sequence[ReleaseNotice]) -> None:
         """Resolve what needs no person any more. A finding in the traffic ends with a step, or after a quiet hour."""

@@ -26,7 +26,6 @@ from responder.release.traffic import ReleaseTraffic
 from responder.rollbacks.signal_feed import SignalFeed
 from responder.rollbacks.state import Rollback, RollbackState
 from responder.rollbacks.traffic_watch import TrafficWatch
-from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.storage import Storage
@@ -171,11 +170,6 @@ class ReleaseWitnesses:
             current_at=current_at,
         )
 
-    def signals_about(self, flag: PlannedFlag) -> list[Signal]:
-        """Return the known signals about a flag's candidate."""
-        signals = (signal for signal in self._stored_signals.known() if signal.flag_key == flag.file.flag_key)
-        return [signal for signal in signals if signal.variation in {flag.candidate, None}]
-
     def _read_lake(self, now: Instant) -> None:
         self._withdrawn = PlanWithdrawals(self.storage).withdrawn(now)
         self._stored_signals.all()
@@ -184,7 +178,9 @@ class ReleaseWitnesses:
         return flag.file.version in self._withdrawn or flag.file.flag_key not in self.tracker.released.planned
 
     def _has_open_signal(self, flag: PlannedFlag) -> bool:
-        return any(signal.severity == "severe" and signal.ended is None for signal in self.signals_about(flag))
+        of_flag = (signal for signal in self._stored_signals.known() if signal.flag_key == flag.file.flag_key)
+        signals = (signal for signal in of_flag if signal.variation in {flag.candidate, None})
+        return any(signal.severity == "severe" and signal.ended is None for signal in signals)
 
 
 def ask_service(service: SplitService | None, flag: PlannedFlag) -> ServiceReport:

@@ -26,6 +26,7 @@ from responder.respond.silence_watch import SilenceWatch
 from responder.respond.team_checks import TeamChecks
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.signal_feed import SignalFeed
+from responder.rollbacks.story_notifications import StartReading
 from responder.rollbacks.traffic_watch import TrafficWatch
 from runtime.kafka.topic_reader import TopicReader
 from runtime.settings import Settings
@@ -52,6 +53,8 @@ class ResponderConnections:
     refresh: Callable[[str], ComputedReadout] | None = None
     """Returns a flag's readout from its stored comparison. By default, `compute` does the work of all lanes."""
     start_readout: StartReadout = run_at_once
+    start_reading: StartReading = run_at_once
+    """Reads the story of an incident for a notification."""
     notifier: Notifier
     show: Callable[[Update], None]
     clock: Callable[[], Instant]
@@ -95,7 +98,7 @@ class ResponderProcess:
         self.tracker = self._witnesses.tracker
         self.silences = SilenceWatch(self._witnesses, self.health)
 
-        reports = RollbackReports(storage, policy, world.notifier, world.show)
+        reports = RollbackReports(storage, policy, world.notifier, world.show, world.start_reading)
         self.rollbacks = RollbackLoop(policy, self._witnesses, reports, settings.flags, self.health)
         self.conductor = ReleaseConductor(self._witnesses, lambda: self.rollbacks.followed, world.notifier, world.show)
 

@@ -22,6 +22,7 @@ from responder.flag_services.rollback import (
     ChangedAfterSignal,
     ChangeUnconfirmed,
     FlagServiceUnavailable,
+    NoChange,
     PolledFlagService,
     RollbackRefused,
     RollbackRequest,
@@ -32,7 +33,6 @@ from responder.notifications.updates import RollbackUpdate, record_update
 from responder.policy import ResponsePolicy
 from responder.release import stops
 from responder.release.witnesses import ReleaseWitnesses, ask_service
-from responder.rollbacks.endings import with_ending
 from responder.rollbacks.incident_watch import NotificationThread
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.state import Rollback, RollbackState, stop_payload
@@ -258,7 +258,7 @@ class RollbackLoop:
         is_served = self._is_served(flag)
         if is_served and written.state.is_written:
             problem = "the flag service has accepted the change, but still serves the candidate"
-            written = rollback.after_failure(problem, clock())
+            written = replace(rollback, writes=written.writes).after_failure(problem, clock())
         elif is_served is False:
             written = written.after_write("The flag serves the candidate to nobody", clock())
         return replace(written, is_served=is_served)
@@ -277,12 +277,17 @@ class RollbackLoop:
                 self.failed_at[rollback.flag_key] = began
             if isinstance(error, ChangeUnconfirmed):  # it may have been applied, and must not block the retry
                 changes.append((began, clock()))
+                rollback = replace(rollback, unconfirmed_at=began)
             return self._after_error(rollback, error, clock())
 
         changes.append((began, clock()))
         self.failed_at.pop(rollback.flag_key, None)
         self._reports.show(RollbackUpdate(request.signal, "changed", f"{change}."))
-        return rollback.after_write(change, clock())
+        now = clock()
+        # If the flag needed no change, an earlier write without an answer has reached it, or someone else has.
+        written_at = rollback.unconfirmed_at if isinstance(change, NoChange) else now
+        writes = (*rollback.writes, written_at) if written_at else rollback.writes
+        return replace(rollback, writes=writes, unconfirmed_at=0).after_write(str(change), now)
 
     def _after_error(self, rollback: Rollback, error: EvidenceError, now: Instant) -> Rollback:
         """Retry after an outage, and after a refusal: some services answer 400 or 401 while their database fails."""
@@ -323,9 +328,7 @@ class RollbackLoop:
         if not rollback.is_verifying:
             return rollback
         evidence = self._evidence(rollback)
-        before, rollback = rollback, rollback.after_traffic(evidence, self._policy, now)
-        if rollback.state is RollbackState.ROLLED_BACK:
-            return with_ending(rollback, before, evidence, self.followed)
+        rollback = rollback.after_traffic(evidence, self._policy, now)
         if rollback.state is RollbackState.STILL_EXPOSED:
             self.failed_at[rollback.flag_key] = evidence.last_harm_at
             self.stopped_through.pop((rollback.flag_key, rollback.variation or ""), None)

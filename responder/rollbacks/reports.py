@@ -2,20 +2,21 @@
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import count
 
 import msgspec
-from msgspec.structs import replace
 
 from contracts.durations import Instant
 from contracts.errors import StorageUnavailable
+from contracts.releases.steps import BY_PLAN, BY_RESPONDER
 from contracts.times import to_datetime
 from operations.lake_deadline import CallDeadline
 from readout.format import moment, sentence
 from readout.show.incident_words import describe_extent, describe_rules
 from responder.notifications.notifier import Notification, Notifier
-from responder.notifications.outbox import Outbox
+from responder.notifications.outbox import Outbox, names_to_check
 from responder.notifications.updates import (
     STATUS_TITLES,
     ReportedStatus,
@@ -27,10 +28,11 @@ from responder.notifications.updates import (
 )
 from responder.policy import ResponsePolicy
 from responder.rollbacks.incident_watch import IncidentWatch
-from responder.rollbacks.state import Rollback, RollbackEnding, RollbackState, stop_payload
+from responder.rollbacks.state import Rollback, RollbackState, stop_payload
+from responder.rollbacks.story_notifications import StartReading, StoryNotifications
 from signals.incidents import Incident
 from signals.lost_values import is_about_values
-from signals.responses import UNDONE, RollbackRecord
+from signals.responses import BY_UNKNOWN, RollbackEvent, RollbackRecord
 from signals.signal import Signal
 from sinks.committing.step_store import log_id
 from sinks.storage import Storage
@@ -45,7 +47,12 @@ class RollbackReports:
     """
 
     def __init__(
-        self, storage: Storage, policy: ResponsePolicy, notifier: Notifier, show: Callable[[Update], None]
+        self,
+        storage: Storage,
+        policy: ResponsePolicy,
+        notifier: Notifier,
+        show: Callable[[Update], None],
+        start: StartReading,
     ) -> None:
         self.show = show
         self.deadline = CallDeadline()
@@ -54,6 +61,8 @@ class RollbackReports:
         self._policy = policy
         self._subjects_directory = f"{policy.directory}/incidents"
         self._outbox = Outbox(storage, notifier, self.deadline)
+        self._with_story = StoryNotifications(storage, self._outbox, start)
+        self._recorded_writes: set[tuple[str, Instant]] = set()  # by flag
         self._reported: set[tuple[str, int, str]] = set()  # a restore may reuse an ID, so its time counts too
         self._unsaved: dict[str, str] = {}
         self._after_delivery: dict[str, dict[str, str]] = {}
@@ -62,14 +71,13 @@ class RollbackReports:
 
     def recall(self, order_id: str, entry: str) -> str | None:
         """Return the text of an entry of the journal; None if there is none, or the lake is down."""
-        name = self._file_name(order_id, entry)
         try:
-            return self._unsaved.get(name) or self.deadline.call(partial(self._storage.read, name)).decode()
-        except FileNotFoundError:
-            return None
+            for name in names_to_check(self._file_name(order_id, entry)):
+                with suppress(FileNotFoundError):
+                    return self._unsaved.get(name) or self.deadline.call(partial(self._storage.read, name)).decode()
         except StorageUnavailable as error:
             self._warn_once(error)
-            return None
+        return None
 
     def count_relapses(self, order_id: str) -> int:
         """Return how often a rollback was undone and then verified again, according to the journal."""
@@ -86,8 +94,7 @@ class RollbackReports:
 
         new_ids = [order for order in rollback.order_ids if (order, rollback.opened_at, status) not in self._reported]
         self._reported.update((order, rollback.opened_at, status) for order in new_ids)
-        for signal in self._signals_to_record(rollback, new_ids):
-            self._record_change(rollback, signal, now)
+        self._record_news(rollback, new_ids, now)
         if status == "changed":
             return
 
@@ -100,7 +107,12 @@ class RollbackReports:
             self.show(RollbackUpdate(_first_order(rollback, now), status, _describe(rollback)))
             name = self._notification_name(rollback, entry)
         if name:
-            self._outbox.send(name, self._notification(rollback, status, stop_command, now), now)
+            notification = self._notification(rollback, status, stop_command, now)
+            signals = rollback.signals or self.incidents.severe_signals(rollback.flag_key, rollback.variation)
+            if status == "rolled_back" and signals:
+                self._with_story.send(name, notification, signals[-1], now)
+            else:
+                self._outbox.send(name, notification, now)
             untold.pop(name, None)  # the outbox writes it
             self._after_delivery.setdefault(name, {}).update(untold)
         else:
@@ -124,17 +136,24 @@ class RollbackReports:
             notification = Notification(title, lines, link, needs_action=False, flag_key=incident.flag_key)
             update = RollbackUpdate(incident.main_signal, "over", " ".join(lines))
             name = self._file_name(incident.signals[-1].id, "over")
-            self._outbox.send(name, notification, now, on_sending=partial(self.show, update))
+            self._with_story.send(name, notification, incident.main_signal, now, partial(self.show, update))
 
-        flag_keys = {signal.flag_key for signal in self.incidents.signals}
+        self.flush(now)  # an end is told before its alert is resolved
+        flag_keys = {signal.flag_key for signal in self.incidents.signals} | self._with_story.flag_keys
         flag_keys |= {rollback.flag_key for rollback in rollbacks if not rollback.state.is_closed}
         self._outbox.resolve(self._subjects_directory, {*map(self._subject, flag_keys)}, now)
 
     def flush(self, now: Instant) -> None:
         """Send the waiting notifications, and write the waiting files."""
+        self._save_files()  # first, since stories read them
+        self._with_story.flush(now)
         self._outbox.flush(now)
-        for name in [name for name in self._after_delivery if not self._outbox.is_pending(name)]:
-            self._unsaved |= self._after_delivery.pop(name)
+        for name in [*self._after_delivery]:
+            if not self._with_story.is_pending(name) and not self._outbox.is_pending(name):
+                self._unsaved |= self._after_delivery.pop(name)
+        self._save_files()
+
+    def _save_files(self) -> None:
         try:
             for name, text in self._unsaved.copy().items():
                 self.deadline.call(partial(self._storage.create_once, name, text.encode()))
@@ -163,38 +182,47 @@ class RollbackReports:
             case _:
                 return self._file_name(thread.id, entry)
 
-    def _signals_to_record(self, rollback: Rollback, new_ids: Sequence[str]) -> list[Signal]:
-        """Return the signals that lack a record of the rollback's status. A person's stop ends the ongoing incident."""
-        if rollback.signals:
-            return [signal for signal in rollback.signals if signal.id in new_ids]
-        is_news = any(not self.recall(order, "closed") for order in new_ids)
-        return self.incidents.severe_signals(rollback.flag_key, rollback.variation) if is_news else []
+    def _record_news(self, rollback: Rollback, new_ids: Sequence[str], now: Instant) -> None:
+        """Record a new status, or a new write. A release's stop is recorded for the ongoing incident."""
+        writes = {(rollback.flag_key, time) for time in rollback.writes} if rollback.state.is_written else set()
+        has_new_write = not writes <= self._recorded_writes  # a stop is written again if its candidate comes back
+        self._recorded_writes |= writes
+
+        signals = [signal for signal in rollback.signals if has_new_write or signal.id in new_ids]
+        if not rollback.signals and (has_new_write or any(not self.recall(order, "closed") for order in new_ids)):
+            signals = self.incidents.severe_signals(rollback.flag_key, rollback.variation)
+        for signal in signals:
+            self._record_change(rollback, signal, now)
 
     def _record_change(self, rollback: Rollback, signal: Signal, now: Instant) -> None:
         """Store what was done to the flag: in the journal, and in the record that readouts and pages show."""
         status = rollback.state.status
         if status not in ("changed", "unverified", "still_exposed", "rolled_back"):
             return
-        ending = rollback.ending or RollbackEnding(None, rollback.changed_at, 0)
-        record = RollbackRecord(
-            signal_id=signal.id,
-            variation=signal.variation,
-            changed_at=to_datetime(ending.stopped_at),
-            status=status,
-            status_at=to_datetime(now),
-            detail=_describe(rollback),
-            by=ending.by,
-            last_request=to_datetime(ending.last_request) if ending.last_request else None,
-        )
+        detail = _describe(rollback)
+        by = BY_RESPONDER
         if rollback.stop and not rollback.signals:
-            record = replace(record, by=rollback.stop.by, detail=f"{_describe_stop(rollback, now)} {record.detail}")
+            detail = f"{_describe_stop(rollback, now)} {detail}"
+            by = BY_RESPONDER if rollback.stop.by == BY_PLAN else rollback.stop.by
         else:
             self._unsaved[self._file_name(signal.id, "changed")] = rollback.change
 
-        # A relapse that was shorter than the grace period has no file yet.
-        has_relapsed = ending.returned_at >= signal.time
-        relapses = [record.undone(to_datetime(ending.returned_at), sentence(UNDONE))] if has_relapsed else []
-        self._unsaved |= {file.file_name: msgspec.json.encode(file).decode() for file in [*relapses, record]}
+        # Only the first write was asked for. The responder repeats it on its own.
+        writes = [
+            RollbackEvent(to_datetime(time), "stop", BY_RESPONDER if number else by)
+            for number, time in enumerate(rollback.writes)
+        ]
+        record = RollbackRecord(
+            signal_id=signal.id,
+            variation=signal.variation,
+            changed_at=writes[-1].at if writes else to_datetime(rollback.changed_at),
+            status=status,
+            status_at=to_datetime(now),
+            detail=detail,
+            by=writes[-1].by if writes else BY_UNKNOWN,
+            history=(*writes,),
+        )
+        self._unsaved[record.file_name] = msgspec.json.encode(record).decode()
 
     def _notification(
         self, rollback: Rollback, status: ReportedStatus, stop_command: str | None, now: Instant

@@ -10,7 +10,7 @@ Without a release, a person is told if the variation comes back while its signal
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from enum import StrEnum, auto
-from typing import Final, NamedTuple, Self, cast
+from typing import Final, Self, cast
 
 from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from contracts.releases.steps import WRITE_TIME, Step
@@ -18,10 +18,12 @@ from contracts.text.formatting import duration
 from responder.notifications.updates import ReportedStatus
 from responder.policy import ResponsePolicy
 from responder.traffic.rollbacks import RollbackEvidence
-from signals.responses import UNDONE
+from signals.responses import AFTER_RETURN
 from signals.signal import Evidence, Signal
 
 STOP_RULE: Final = "evidence release stop"
+
+_UNDONE: Final = f"the variation gets traffic again while its signal is open. {AFTER_RETURN}"
 
 _MAX_PAUSE: Final = MINUTE // 2
 _MAX_PAUSE_OF_STOP: Final = MINUTE // 4
@@ -70,16 +72,6 @@ class RollbackState(StrEnum):
         return None if self in {self.DUE, self.REOPENED} else cast("ReportedStatus", self.value)
 
 
-class RollbackEnding(NamedTuple):
-    """How the traffic of a verified rollback's variation has ended. A time is 0 if it is unknown, or does not apply."""
-
-    by: str | None
-    """Who has stopped it, unless the rollback's own write has."""
-    stopped_at: Instant
-    last_request: Instant
-    returned_at: Instant = 0
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollback:
     """The removal of one variation from its users. A time is 0 until it happens."""
@@ -110,9 +102,10 @@ class Rollback:
     changed_at: Instant = 0
     retry_at: Instant = 0
     verified_at: Instant = 0
-    is_reopened: bool = False
-    """Whether `changed_at` is the time of a return, and not of a write."""
-    ending: RollbackEnding | None = None
+    writes: tuple[Instant, ...] = ()
+    """When this process has changed the flag. It decides nothing, and is recorded for the incident's story."""
+    unconfirmed_at: Instant = 0
+    """When a write began that the flag service has not answered."""
 
     @property
     def order_ids(self) -> list[str]:
@@ -255,8 +248,7 @@ class Rollback:
 
     def reopened(self, now: Instant) -> Self:
         """Verify it again, with a new grace period."""
-        reopened = replace(self, state=RollbackState.REOPENED, is_reopened=True, ending=None)
-        return replace(reopened, opened_at=now, changed_at=now, verified_at=0)
+        return replace(self, state=RollbackState.REOPENED, opened_at=now, changed_at=now, verified_at=0)
 
     def verified(self, finding: str, now: Instant) -> Self:
         written = self.after_write("Set by hand", now)
@@ -264,7 +256,7 @@ class Rollback:
 
     def _undone(self) -> Self:
         relapses = self.relapses + (self.state is RollbackState.REOPENED)
-        return replace(self, state=RollbackState.STILL_EXPOSED, finding=UNDONE, relapses=relapses)
+        return replace(self, state=RollbackState.STILL_EXPOSED, finding=_UNDONE, relapses=relapses)
 
     def _with_doubt(
         self, evidence: RollbackEvidence, policy: ResponsePolicy, waited: Duration, *, has_stopped: bool

@@ -1,6 +1,7 @@
 """A configuration sync restores a flag after its rollback. The responder, the pages and the commands all say so."""
 
 import json
+import re
 from itertools import count
 
 import pytest
@@ -46,6 +47,10 @@ def test_an_undone_rollback_pages_and_leads_the_overview(apache, deploy, monkeyp
         rows = json.loads(get(f"{address}api/overview").text)["flags"]
         return [(row["flag_key"], len(row["incidents"])) for row in rows if row["status"] == "ready"]
 
+    def are_both_stopped():
+        listed = get(f"{address}signals/").text
+        return len(re.findall("(?:rolled back|stopped), awaits acknowledgement", listed)) == 2
+
     def respond_until(title, times, variation):
         def is_told():
             for key in FLAGS:
@@ -79,7 +84,7 @@ def test_an_undone_rollback_pages_and_leads_the_overview(apache, deploy, monkeyp
         responder = ResponderProcess(settings, ResponsePolicy(service, True, 2 * SECOND, 2 * SECOND, ""), world)  # noqa: FBT003
 
         respond_until("Rolled back", 2, "control")
-        until(lambda: "No incident needs attention" in get(f"{address}signals/").text, 30, "the rollbacks")
+        until(are_both_stopped, 30, "the rollbacks")
         assert "Harm continues" not in deployment.evidence("status").stdout
 
         respond_until("Rollback failed, exposures continue: candidate of route", 1, "candidate")
@@ -90,6 +95,6 @@ def test_an_undone_rollback_pages_and_leads_the_overview(apache, deploy, monkeyp
         assert "Harm continues  route" in deployment.evidence("status").stdout
 
         respond_until("Rolled back", 3, "control")
-        until(lambda: "No incident needs attention" in get(f"{address}signals/").text, 30, "the second rollback")
+        until(are_both_stopped, 30, "the second rollback")
     evidence.close()
     assert len(hook.changes) == 2

@@ -4,11 +4,19 @@ import pytest
 
 from contracts.durations import HOUR, MINUTE
 from operations.recent_traffic import RecentTraffic
+from signals.incidents import incidents_of
+from tests.support.signals.example import SIGNAL
 from sinks.committing.archives import MAX_INLINE_ENTRIES
 from sinks.committing.lineage import newest_manifests
 from tests.support.pipeline.lab import NOON, Lab, exposure
 
 NOW = NOON + HOUR
+
+
+def requests_of(traffic, variation):
+    [incident] = incidents_of([SIGNAL.model_copy(update={"time": NOON, "variation": variation})])
+    sample = traffic.of_incident(incident, NOW)
+    return len(sample.start) * sample.scale
 
 
 @pytest.mark.parametrize(("max_rows", "files", "sees_canary"), [(130, 13, True), (129, 3, False)])
@@ -26,8 +34,8 @@ def test_the_sample_shrinks_to_its_limit(monkeypatch, max_rows, files, sees_cana
         writer.checkpoint()
 
     traffic = RecentTraffic(lab.storage, newest_manifests(lab.storage), "route", NOW)
-    assert bool(traffic.exposures(["candidate"], since=NOON).requests) == sees_canary
-    assert traffic.exposures(["control"], since=NOON).requests
+    assert bool(requests_of(traffic, "candidate")) == sees_canary
+    assert requests_of(traffic, "control")
 
     read = set()
     lab.storage.on_call = lambda _operation, name: name.startswith("segments/") and read.add(name)
@@ -46,7 +54,7 @@ def test_some_partitions_stand_for_all(monkeypatch):
     lab.storage.on_call = lambda _operation, name: name.startswith("segments/") and reads.append(name)
     traffic = RecentTraffic(lab.storage, [writer.base] * 48, "route", NOON + MINUTE)
     assert (traffic.count("exposures", NOON - MINUTE, {}), len(reads)) == (480, 2)
-    assert traffic.exposures(["control", "candidate"], since=NOON - MINUTE).requests == 480
+    assert requests_of(traffic, "control") + requests_of(traffic, "candidate") == 480
 
 
 @pytest.mark.parametrize("closes", ["nothing", "everything"])

@@ -99,8 +99,9 @@ def test_harm_after_a_verified_rollback_needs_attention_again():
     assert (status.needs_attention(NOON + 21 * MINUTE), status.rollback) == (True, None)
 
 
-def test_a_severe_issue_needs_attention_until_it_is_acknowledged():
+@pytest.mark.parametrize("rollback", [None, "rolled_back"])
+def test_a_severe_issue_needs_attention_until_it_is_acknowledged(rollback):
     issue = signal_at(0, 30, kind="severe_issue")
     for acknowledgement, minute in ((None, 600), (Acknowledgement(time=NOON, why="a drill", by="kim"), 31)):
-        status = status_of(issue, reviews=[IssueReview(issue, acknowledgement)])
+        status = status_of(issue, rollback=rollback, reviews=[IssueReview(issue, acknowledgement)])
         assert status.needs_attention(NOON + minute * MINUTE) == (acknowledgement is None)

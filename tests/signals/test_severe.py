@@ -97,7 +97,8 @@ def test_a_signal_is_explained_with_all_its_incidents_and_their_traces(tmp_path:
     about = explain_signal(tmp_path, signal)
     assert [each["unit_id"] for each in about["incidents"]["first"]] == [*units, "u01"]
     assert about["traces"][0] == {"unit_id": "u01", "trace_id": f"{'01':a>32}"}
-    page = incident_page(IncidentStatus(incidents_of([signal])[0]), signal, NOON, about)
-    for shown in (page, "\n".join(printed(terminal.render_explanation(about, NOON)))):
+    status = IncidentStatus(incidents_of([signal])[0])
+    page = incident_page(status, signal, NOON, about)
+    for shown in (page, "\n".join(printed(terminal.render_explanation(about, status, NOON)))):
         assert "18 severe issues in 17 units" in shown
         assert f"{'16':a>32}" in shown

@@ -131,6 +131,9 @@ class SimulatedWorker:
         self._read()
         self._writer.checkpoint("due")
 
+    def close_all_windows(self):
+        self._writer.checkpoint("everything")
+
     def stop_at_end(self):
         self._reporter.publish(self._observe(status="stopped", is_at_end=True))
 

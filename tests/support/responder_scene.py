@@ -35,7 +35,7 @@ class Scene:
         self.inbox = Inbox()
         self.start()
 
-    def start(self, *channels, apply=True, storage=None):
+    def start(self, *channels, apply=True, storage=None, **connections):
         policy = ResponsePolicy(self.service, apply, MINUTE, 2 * MINUTE, "https://evidence.example.com/")
         world = ResponderConnections(
             storage=storage or open_storage(self.settings.lake),
@@ -46,6 +46,7 @@ class Scene:
             notifier=Notifier(channels) if channels else self.inbox,
             show=lambda update: self.statuses.append(update.status),
             clock=lambda: self.now,
+            **connections,
         )
         self.process = ResponderProcess(self.settings, policy, world)
 

@@ -7,7 +7,7 @@ from typing import Final
 from contracts.releases.steps import BY_RESPONDER
 from readout.format import clock_time
 from readout.result import STOP_STEPS, BaseReadout
-from signals.responses import RollbackRecord, RollbackStatus
+from signals.responses import BY_UNKNOWN, RollbackRecord, RollbackStatus
 
 _ROLLBACK_HEADLINES: Final[Mapping[RollbackStatus, str]] = {
     "changed": "Flag changed {}, verifying the rollback",
@@ -43,11 +43,19 @@ def stopped_variations(readout: BaseReadout) -> set[str | None]:
 
 def rollback_headline(rollback: RollbackRecord, now: datetime) -> str:
     """Return the time and status of a rollback, as in "Rolled back at 14:05, verified"."""
-    preposition = "at" if rollback.changed_at.date() == now.date() else "on"
-    when = f"{preposition} {clock_time(rollback.changed_at, now)}"
+    when = describe_when(rollback.changed_at, now)
+    if rollback.by == BY_UNKNOWN and rollback.status != "still_exposed":
+        if rollback.last_request:
+            return f"Requests of {rollback.variation or 'the candidates'} stopped {when}"
+        return f"The flag no longer serves {rollback.variation or 'the candidates'}"
     if rollback.status == "rolled_back" and rollback.by not in {None, BY_RESPONDER}:
         return f"Stopped by {rollback.by} {when}, verified"
     return _ROLLBACK_HEADLINES[rollback.status].format(when)
+
+
+def describe_when(time: datetime, now: datetime) -> str:
+    """Return a time with its preposition: "at 14:05", or "on 6 January 14:05"."""
+    return f"{'at' if time.date() == now.date() else 'on'} {clock_time(time, now)}"
 
 
 def explain_rollback(readout: BaseReadout, rollback: RollbackRecord) -> str:

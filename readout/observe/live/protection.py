@@ -1,9 +1,8 @@
 """Finds the rollbacks that are still in effect, and what would happen if a candidate failed now."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
-from functools import partial
 from typing import Final, get_args
 
 import numpy as np
@@ -26,7 +25,7 @@ from contracts.metrics.request_fields import COST_FIELD, LATENCY_FIELD
 from contracts.times import to_microseconds
 from readout.live_result import ModelHealth, ProtectionStatus, RecentActivity
 from readout.observed import ObservedSignal
-from signals.responses import MAX_STRAY_REQUESTS, LateRequests, RollbackRecord
+from signals.responses import MAX_STRAY_REQUESTS, RollbackRecord
 from signals.rule_fit import unnoticed_time
 from signals.rules.kinds import detectors_of
 from signals.unit_values.observing import RANDOMISED_STATES, as_compared
@@ -38,50 +37,40 @@ _THIN_TRAFFIC_TIME: Final = 7 * DAY
 
 def rollbacks_in_effect(
     signals: Iterable[ObservedSignal],
-    records: Mapping[str, RollbackRecord],
+    read_rollback: Callable[[str], RollbackRecord | None],
     traffic: TrafficCounts,
     activity: RecentActivity,
 ) -> list[RollbackRecord]:
     """Return each variation's newest rollback, unless the variation was restarted. `signals` has the newest first.
 
-    Requests after a verified rollback undo it while its signal is open. After the signal's end, they are a restart.
+    `read_rollback` takes a signal's ID, and returns its rollback as the incident's story has it. Requests that go on
+    after the signal's end are a restart.
     """
-    newest: dict[str, ObservedSignal] = {}
+    newest: dict[str, tuple[ObservedSignal, RollbackRecord]] = {}
     for signal in signals:
-        if signal.id in records and signal.variation:
-            newest.setdefault(signal.variation, signal)
+        if signal.variation and signal.variation not in newest and (record := read_rollback(signal.id)):
+            newest[signal.variation] = signal, record
 
     rollbacks = []
-    for signal in newest.values():
-        record = records[signal.id]
-        requests_since = partial(_requests_since, traffic, activity, record)
-        if signal.ended is None:
-            rollbacks.append(record.with_traffic(requests_since))
-            continue
-
-        settled_at = record.status_at if record.status == "rolled_back" else max(signal.ended, record.status_at)
-        was_restarted = requests_since(to_microseconds(settled_at)).requests > MAX_STRAY_REQUESTS
-        if not was_restarted:
-            rollbacks.append(record)
+    for signal, record in newest.values():
+        if signal.ended:
+            settled_at = record.status_at if record.status == "rolled_back" else max(signal.ended, record.status_at)
+            if _count_requests(traffic, activity, record, to_microseconds(settled_at)) > MAX_STRAY_REQUESTS:
+                continue
+        rollbacks.append(record)
     return rollbacks
 
 
-def _requests_since(
-    traffic: TrafficCounts, activity: RecentActivity, record: RollbackRecord, since: Instant
-) -> LateRequests:
+def _count_requests(traffic: TrafficCounts, activity: RecentActivity, record: RollbackRecord, since: Instant) -> int:
     """Count the requests of a rollback's variation after a time: by the minute in the last hour, else by the slot."""
     variation = str(record.variation)
-    rows = traffic.is_variation(variation) & (traffic.first > since)
-    in_slots = LateRequests(int(traffic.calls[rows].sum()), int(min(traffic.first[rows], default=since)))
+    in_slots = int(traffic.calls[traffic.is_variation(variation) & (traffic.first > since)].sum())
 
     # The step in which the time falls counts too, if the variation was quiet from that step's start until then.
     quiet_since = to_microseconds(record.last_request) + 1 if record.last_request else since
     earliest_start = min(max(since - activity.step * SECOND, quiet_since), since)
     steps = [step for step in activity.steps if to_microseconds(step.at) >= earliest_start]
-    requests = {step.at: step.variations[variation].requests for step in steps if variation in step.variations}
-    if sum(requests.values()) <= in_slots.requests:
-        return in_slots
-    return LateRequests(sum(requests.values()), max(to_microseconds(min(requests)), since))
+    return max(in_slots, sum(step.variations[variation].requests for step in steps if variation in step.variations))
 
 
 def protection_of(  # noqa: PLR0913 - all that rules depend on

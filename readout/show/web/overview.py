@@ -169,7 +169,7 @@ def by_urgency(rows: Iterable[FlagRow], statuses: Iterable[IncidentStatus], now:
     incidents: dict[str, list[IncidentLink]] = defaultdict(list)
     for status in by_attention(statuses, now):
         incident = status.incident
-        if status.needs_attention(now):
+        if status.is_unsettled(now):
             link = IncidentLink(incident.id, incident.variation, incident.main_signal.summary, describe_rules(incident))
             incidents[incident.flag_key].append(link)
         signals[incident.flag_key] += [

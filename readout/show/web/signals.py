@@ -7,12 +7,11 @@ from typing import Final, NamedTuple
 
 from contracts.durations import MINUTE, Duration, Instant
 from contracts.releases.planned_flags import PlannedFlag
-from contracts.times import parse_time, to_datetime, to_microseconds
-from readout.decide.explain.rollbacks import rollback_headline
-from readout.show import incident_words
+from contracts.times import parse_time, to_microseconds
+from readout.show import incident_words, story_words
 from readout.show import signal_words as words
-from readout.show.incident_words import IncidentEvent
 from readout.show.signal_words import Json
+from readout.show.story_words import IncidentEvent
 from readout.show.web.axes import svg_path
 from readout.show.web.site import render
 from signals.backtest.result import Point, RuleBacktest
@@ -21,7 +20,8 @@ from signals.signal import Signal
 
 _MAX_LISTED: Final = 100
 
-_PIN_WIDTH: Final = 7  # percent, on a phone
+_PIN_WIDTH: Final = 22  # pixels
+_MAX_PINS: Final = 12  # so many fit a phone
 
 
 class _Pin(NamedTuple):
@@ -32,9 +32,8 @@ class _Pin(NamedTuple):
     text: str
     x: float
     """The position of its line."""
-    left: float = 0
-    shift: float = 0
-    """Close pins stand side by side: they share their `left`, and each is moved by so many widths of a pin."""
+    left: str
+    """Its position in CSS: above its line, unless that would cover another pin or leave the chart."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,16 +91,18 @@ def incident_page(  # noqa: PLR0913 - the parts of the page
     *,
     plan: PlannedFlag | None = None,
     complete_through: datetime | None = None,
+    charted_at: datetime | None = None,
+    has_story: bool = True,
 ) -> str:
     """Return the page of an incident: what to do, its course, its signals, and what the rule of `signal` measured.
 
     `about` is the JSON that explains the signal, or else a sentence that says why there is no explanation.
-    `complete_through` is how far the lake was when that JSON was read.
+    `complete_through` is how far the lake was when that JSON was read, at `charted_at`. Without `has_story`, the
+    status has only the recent traffic, or none.
     """
     explanation = {} if isinstance(about, str) else about
     incident = status.incident
-    rollback = status.rollback
-    events = incident_words.list_events(status)
+    events = story_words.list_events(status) if has_story else []
     chart = _chart(explanation.get("rule"), signal, events, complete_through)
     return render(
         "signal.html",
@@ -109,8 +110,7 @@ def incident_page(  # noqa: PLR0913 - the parts of the page
         status=status,
         incident=incident,
         signal=signal,
-        rollback=rollback,
-        headline=rollback_headline(rollback, to_datetime(now)) if rollback else f"Incident: {incident.subject}",
+        headline=story_words.headline(status, now) or f"Incident: {incident.subject}",
         plan=plan,
         events=events,
         pins=_pins(events, chart) if chart else [],
@@ -121,9 +121,12 @@ def incident_page(  # noqa: PLR0913 - the parts of the page
         about=explanation,
         note="" if explanation else about,
         chart=chart,
+        charted_at=charted_at,
+        gap=story_words.describe_gap(status, now) if has_story else "The requests have not been read yet.",
         trace_url=trace_url,
         words=words,
         incident_words=incident_words,
+        story_words=story_words,
     )
 
 
@@ -147,19 +150,14 @@ def _chart(
 
 
 def _pins(events: Sequence[IncidentEvent], chart: _Chart) -> list[_Pin]:
-    """Return the pins of the signals, stops and relapses within a chart, numbered as in the list of events."""
-    groups: list[list[_Pin]] = []
-    for number, event in enumerate(events, 1):
-        x = chart.x(to_microseconds(event.at))
-        if event.kind == "end" or x < 0:
-            continue
-        if not groups or x - groups[-1][-1].x >= _PIN_WIDTH:
-            groups.append([])
-        groups[-1].append(_Pin(number, event.kind, event.text, x))
+    """Return the pins of the last events within a chart, numbered as in the list of events."""
+    numbered = [(number, event, chart.x(to_microseconds(event.at))) for number, event in enumerate(events, 1)]
+    shown = [(number, event, x) for number, event, x in numbered if x >= 0][-_MAX_PINS:]
 
-    pins = []
-    for group in groups:
-        middle = (group[0].x + group[-1].x) / 2
-        left = min(middle, 100 - _PIN_WIDTH * (len(group) - 1) / 2)  # the last pin stays within the chart
-        pins += [pin._replace(left=left, shift=place - (len(group) - 1) / 2) for place, pin in enumerate(group)]
+    pins: list[_Pin] = []
+    for number, event, x in shown:
+        after_others = [f"{pin.x}% + {(number - pin.number) * _PIN_WIDTH}px" for pin in pins]
+        before_end = f"100% - {(len(events) - number) * _PIN_WIDTH}px"
+        left = f"min(max({', '.join([f'{x}%', *after_others])}), {before_end})"
+        pins.append(_Pin(number, event.kind, event.text, x, left))
     return pins

@@ -227,7 +227,7 @@ def test_the_advice_of_an_incident_fits_its_flag(has_plan) -> None:
 
     for step, record in {"advance": rollback, "stop": None}.items():
         status = IncidentStatus(incidents_of([SIGNAL])[0], rollbacks={SIGNAL.id: record} if record else {})
-        on_terminal = " ".join(printed(render_explanation(about, SIGNAL.time, rollback=record, plan=plan)))
+        on_terminal = " ".join(printed(render_explanation(about, status, SIGNAL.time, plan=plan)))
         page = incident_page(status, SIGNAL, SIGNAL.time, about, plan=plan)
         command = f"evidence release {step} {SIGNAL.flag_key}"
         assert (command in " ".join(on_terminal.split()), f"<code>{command}</code>" in page) == (has_plan, has_plan)

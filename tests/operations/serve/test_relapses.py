@@ -9,10 +9,12 @@ import pytest
 
 from contracts.durations import MINUTE, SECOND
 from contracts.times import to_datetime, to_microseconds
-from operations.incidents import IncidentReader
-from readout.show import incident_words
+from operations.incidents import IncidentReader, with_whole_story
+from readout.show import incident_words, story_words
 from readout.show.headline import headline
 from readout.show.web.signals import incident_page
+from signals.incident_status import IncidentStatus
+from signals.incidents import incidents_of
 from signals.responses import MAX_STRAY_REQUESTS, RollbackRecord
 from signals.store import SignalStore
 from tests.support.flag_services.splits import FLAGS
@@ -30,11 +32,11 @@ def text_of(html):
 
 def incident_of(storage, now):
     [status] = IncidentReader(storage).read(now)
-    return status
+    return with_whole_story(storage, status, now)
 
 
 def course(status):
-    return [(event.kind, event.by) for event in status.history]
+    return [(event.kind, event.by) for event in status.rollback.history]
 
 
 class HarmfulDeployment(GuardedDeployment):
@@ -65,7 +67,7 @@ def stop_by_hand(world):
 
 @pytest.mark.nightly(except_for=["5"])
 @pytest.mark.parametrize("minutes", [1, 5])
-def test_a_relapse_is_shown_at_once_and_its_stop_is_credited_to_a_person(world, minutes):
+def test_a_relapse_is_shown_at_once_and_its_stop_is_credited_to_nobody(world, minutes):
     returned_at = world.time
     world.set_share(0.5)
     world.run(MINUTE)  # one checkpoint, and half of the grace period
@@ -79,17 +81,18 @@ def test_a_relapse_is_shown_at_once_and_its_stop_is_credited_to_a_person(world, 
     world.run(3 * MINUTE)
 
     status = incident_of(world.storage, world.time)
-    assert course(status) == [("stop", "the responder"), ("relapse", None), ("stop", "hand")]
-    assert abs(to_microseconds(status.history[1].at) - returned_at) <= 15 * SECOND
+    assert course(status) == [("stop", "the responder"), ("relapse", None), ("stop", "unknown")]
+    assert abs(to_microseconds(status.rollback.history[1].at) - returned_at) <= 15 * SECOND
     assert abs(to_microseconds(status.rollback.last_request) - to_microseconds(stopped_at)) <= 5 * SECOND
-    title = f"Stopped by hand at {stopped_at:%H:%M}, verified"
+    title = f"Requests of candidate stopped at {stopped_at:%H:%M}"
     page = text_of(incident_page(status, status.incident.main_signal, world.time, "No chart."))
     assert (title in page, headline(world.readout()), world.status().harm) == (True, title, [])
     assert "The responder rolled candidate back." in page
-    assert f"the last request of candidate began at {stopped_at:%H:%M}" in page
+    end = f"{title}. The responder did not change the flag then."
+    assert end in page
 
-    by_hand = ["by hand" in " ".join(notice.lines) for notice in world.inbox if notice.title.startswith("Rolled back")]
-    assert by_hand == [False, True][: 1 + (minutes > 1)]  # nobody was told of the short relapse
+    has_end = [end in " ".join(notice.lines) for notice in world.inbox if notice.title.startswith("Rolled back")]
+    assert has_end == [False, True][: 1 + (minutes > 1)]  # nobody was told of the short relapse
 
 
 @pytest.mark.nightly
@@ -116,10 +119,10 @@ def test_a_relapse_that_the_responder_ends_is_credited_to_it(tmp_path, monkeypat
     world.await_rollback(2)
 
     status = incident_of(world.storage, world.time)
-    kinds = [event.kind for event in incident_words.list_events(status)]
-    assert kinds == ["signal", "stop", "relapse", "stop", "end"]
+    kinds = [event.kind for event in story_words.list_events(status)]
+    assert kinds == ["signal", "stop", "relapse", "signal", "stop"]
     assert {by for kind, by in course(status) if kind == "stop"} == {"the responder"}
-    assert not any("by hand" in line for notice in world.inbox for line in notice.lines)
+    assert not any("did not change" in line for notice in world.inbox for line in notice.lines)
 
 
 @pytest.fixture
@@ -149,20 +152,19 @@ def test_under_a_plan_only_a_segment_is_to_be_excluded_and_not_a_doubted_check(r
     of_check = release.raise_signal(id="b", kind="severe_issue", severity="warning", segment="guardrail=tone")
     assert incident_words.action_for_segment(of_users, plan) == f"evidence release exclude {release.flag.key}"
     assert incident_words.action_for_segment(of_check, plan) is None
-    assert incident_words.next_action(of_check, None, plan)[0] == "What to do"
+    assert [*incident_words.next_actions(of_check, IncidentStatus(incidents_of([of_check])[0]), plan)] == ["What to do"]
 
 
 @pytest.mark.nightly(except_for=["ada"])
-@pytest.mark.parametrize("by", ["ada", "hand"])
+@pytest.mark.parametrize("by", ["ada", "unknown"])
 def test_under_a_plan_a_second_stop_ends_the_failure(release, by):
     release.flag.set_by_hand(0.5)
-    release.respond(1)  # the flag service shows it, before any request
+    go_on(release, 1)
     status = incident_of(release.storage, release.now)
     assert incident_words.describe_status(status, release.now) == "continues, the rollback has failed"
-    action = incident_words.next_action(status.incident.main_signal, status.rollback, release.desk.read())
-    assert action == ("To stop at once", f"evidence release stop {release.flag.key}")
+    actions = incident_words.next_actions(status.incident.main_signal, status, release.desk.read())
+    assert actions == {"To stop at once": f"evidence release stop {release.flag.key}"}
 
-    go_on(release, 1)
     if by == "ada":
         release.stop()
     else:
@@ -173,8 +175,9 @@ def test_under_a_plan_a_second_stop_ends_the_failure(release, by):
     status = incident_of(release.storage, release.now)
     assert course(status) == [("stop", "the responder"), ("relapse", None), ("stop", by)]
     assert not status.needs_attention(release.now)
-    assert re.fullmatch(rf"Stopped by {by} at \S+, verified", headline(release.readout()))
-    _, restart = incident_words.next_action(status.incident.main_signal, status.rollback, release.desk.read())
+    title = r"Stopped by ada at \S+, verified" if by == "ada" else r"Requests of candidate stopped at \S+"
+    assert re.fullmatch(title, headline(release.readout()))
+    [restart] = incident_words.next_actions(status.incident.main_signal, status, release.desk.read()).values()
     assert restart.endswith(f"run evidence release advance {release.flag.key}.")
 
 

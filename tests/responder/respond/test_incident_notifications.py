@@ -1,5 +1,7 @@
 """An incident notifies when it begins, when the action changes, and when it is over."""
 
+from concurrent.futures import Future
+
 import pytest
 
 from contracts.durations import MINUTE
@@ -188,3 +190,11 @@ def test_a_total_outage_pages_while_the_page_of_a_segment_is_open(scene, variati
     scene.skip(1)
     burst(scene, variation=variation, **NO_HEALTHIER)
     assert len(scene.inbox.alarms) == len(scene.inbox.alerts) == 2
+
+
+def test_a_notification_does_not_wait_long_for_its_story(scene):
+    scene.start(start_reading=lambda _: Future())
+    scene.signal()
+    assert (scene.after(1.25), scene.inbox) == (["changed", "rolled_back"], [])
+    scene.after(0.25)
+    assert scene.inbox.titles == ["Rolled back"]

@@ -178,7 +178,7 @@ def test_growthbook_without_revisions_is_compared_with_the_dry_run(edited, is_re
 def test_a_change_that_growthbook_applied_despite_an_error_is_no_restart():
     double = apis.growthbook(LATER)
     double.answers["/api/v2/features/a%2Fb"]["feature"]["environments"]["production"]["enabled"] = False
-    assert "Disabled the feature" in roll_back("growthbook", double)
+    assert "already disabled" in roll_back("growthbook", double)
 
 
 def test_growthbook_before_4_4_is_rolled_back_and_prerequisites_are_mentioned():
