@@ -1,19 +1,22 @@
-"""The temporary directory of this process. If the process is killed, the next one deletes it."""
+"""The temporary directory of this process. If the process is killed, the next one deletes it.
+
+A process holds a lock on its directory. Its ID would not tell whether it runs, since containers may share `TMPDIR`.
+"""
 
 import atexit
+import fcntl
 import os
 import shutil
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import gettempdir, mkdtemp
 from typing import Final
 
 from contracts.errors import TemporaryFilesFailed
 
-_PREFIX: Final = "evidence-cache-"
-"""The prefix of a temporary directory's name. The process ID follows it."""
+_PREFIX: Final = "evidence-tmp-"
 
 _lock = threading.Lock()
 _directories: dict[tuple[int, str], Path] = {}  # by process ID and TMPDIR
@@ -25,7 +28,7 @@ def process_directory() -> Path:
         owner = os.getpid(), gettempdir()
         if owner not in _directories or not _directories[owner].is_dir():  # some systems clean TMPDIR
             _delete_leftovers()
-            _directories[owner] = Path(mkdtemp(prefix=f"{_PREFIX}{os.getpid()}-"))
+            _directories[owner] = _create_locked()
         return _directories[owner]
 
 
@@ -45,22 +48,30 @@ def _delete_at_exit() -> None:
             shutil.rmtree(directory, ignore_errors=True)
 
 
+def _create_locked() -> Path:
+    """Create a directory, and lock it until this process ends."""
+    while True:
+        directory = Path(mkdtemp(prefix=_PREFIX))
+        with suppress(FileNotFoundError):  # until it is locked, another process may take it for a leftover
+            descriptor = _open(directory)
+            with suppress(OSError):  # without locks, as on some network file systems, nobody deletes it either
+                fcntl.flock(descriptor, fcntl.LOCK_EX)
+            if directory.is_dir():
+                return directory
+            os.close(descriptor)
+
+
 def _delete_leftovers() -> None:
-    """Delete the temporary directories that killed processes have left behind.
+    """Delete the temporary directories that no process has locked."""
+    for directory in Path(gettempdir()).glob(f"{_PREFIX}*"):
+        with suppress(OSError):  # it is locked, gone, or another user's
+            descriptor = _open(directory)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                shutil.rmtree(directory, ignore_errors=True)
+            finally:
+                os.close(descriptor)
 
-    This includes directories with our own process ID, because a restarted container reuses the ID.
-    """
-    for directory in Path(gettempdir()).glob(f"{_PREFIX}*-*"):
-        owner = directory.name.removeprefix(_PREFIX).partition("-")[0]
-        if owner.isdecimal() and (owner == str(os.getpid()) or not _is_running(int(owner))):
-            shutil.rmtree(directory, ignore_errors=True)
 
-
-def _is_running(process: int) -> bool:
-    try:
-        os.kill(process, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:  # it is another user's
-        pass
-    return True
+def _open(directory: Path) -> int:
+    return os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)

@@ -1,10 +1,9 @@
 """Behaviour specific to buckets: repeated requests, unsuitable stores, and the file cache."""
 
+import fcntl
 import os
 import random
 import re
-import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
@@ -25,6 +24,7 @@ from sinks.storage import StoredFile, bucket, open_storage
 from sinks.storage.bucket_files import BucketFiles
 from sinks.storage.file_cache import FileCache, cache_of
 from sinks.storage.protocol import BLOCK_BYTES
+from sinks.storage.temporary import process_directory
 from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.support.lake.faulty_store import FaultyStore, faulty_store
 from tests.support.lake.rows import events, stamp
@@ -267,15 +267,20 @@ def test_open_events_are_read_from_a_bucket(bucket_lake: str) -> None:
 def test_the_cache_of_a_killed_process_is_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a worker that is killed repeatedly would fill the disk."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    killed = subprocess.Popen([sys.executable, "-c", ""])
-    killed.wait()
-    names = [f"evidence-cache-{owner}-x" for owner in (killed.pid, os.getpid(), os.getppid())]
-    for name in names:
-        (tmp_path / name).mkdir()
+    for name in ("killed", "running"):
+        (tmp_path / f"evidence-tmp-{name}").mkdir()
+    lock = os.open(tmp_path / "evidence-tmp-running", os.O_RDONLY)  # as a process in another container holds it
+    fcntl.flock(lock, fcntl.LOCK_EX)
     cache = FileCache()
     with cache.adding("a") as file:
         file.write(b"x")
-    assert {path.name for path in tmp_path.iterdir()} & {*names} == {names[2]}
+    os.close(lock)
+    assert {path.name for path in tmp_path.iterdir()} == {"evidence-tmp-running", process_directory().name}
+
+    own = os.open(process_directory(), os.O_RDONLY)
+    with pytest.raises(BlockingIOError):
+        fcntl.flock(own, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    os.close(own)
 
 
 @pytest.mark.slow
