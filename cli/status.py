@@ -107,10 +107,13 @@ def _verdict(status: PipelineStatus) -> Text:
     if status.health.status in {"unknown", "finished"}:
         message = "No worker has reported" if status.health.status == "unknown" else "The lake is complete"
         return Text(f"○ {message}, so no rollback rule is active", "bold")
+    if not all(partition.worker for partition in status.health.partitions):
+        message = "○ Waiting for a worker, which is normal during a restart\n"
+        return Text.assemble((message, "bold"), _command_hint("evidence worker"), ", if none is starting")
     count = len(status.partitions)
-    if status.harm or status.rejected_shares:
-        return Text(f"The pipeline works: {count} of {count_of(count, 'partition', 'are')} healthy")
-    return Text(f"✓ {count} of {count_of(count, 'partition', 'are')} healthy", "bold green")
+    healthy = f"{count} of {count_of(count, 'partition', 'are')} healthy"
+    has_other_news = status.harm or status.rejected_shares
+    return Text(f"The pipeline works: {healthy}") if has_other_news else Text(f"✓ {healthy}", "bold green")
 
 
 def _open_signal_lines(status: PipelineStatus) -> Iterator[RenderableType]:

@@ -102,6 +102,12 @@ def test_a_partition_is_stuck_when_the_pages_say_that_its_worker_is_missing(mani
     assert problem.text.startswith("No worker is running. Records since 7 Jun, 12:00 UTC may be missing")
 
 
+def test_after_a_clean_stop_the_status_waits_for_a_worker_as_the_page_does(manifest: Manifest) -> None:
+    stopped = assess_health(ChainRecords([worker_report(NOON, status="stopped")]), NOON + SECOND)
+    assert shown(status(state(manifest), health=stopped))[0].startswith("○ Waiting for a worker")
+    assert shown(status(state(manifest), health=health_at(NOON + SECOND)))[0] == "✓ 1 of 1 partition is healthy"
+
+
 def test_without_any_report_the_status_is_not_healthy_and_waiting_records_are_a_problem(manifest: Manifest) -> None:
     assert shown(status(state(manifest), health=PipelineHealth()))[0].startswith("○ No worker has reported")
     assert [*health_blockers(PipelineHealth(), [state(manifest)])] == []
