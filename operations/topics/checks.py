@@ -7,8 +7,9 @@ from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
 from pipeline.checks.other_readers import other_readers
 from pipeline.checks.preflight import known_start_problems
+from runtime.kafka.relay_progress import relay_dead_letter_topic
 from runtime.kafka.topic_checks import TopicProblem
-from runtime.kafka.topics import await_brokers, check_forgotten_topic, check_topics, offsets_of
+from runtime.kafka.topics import await_brokers, check_forgotten_topic, check_relay_topic, check_topics, offsets_of
 from runtime.settings import Settings
 from sinks.storage import Storage
 
@@ -29,6 +30,7 @@ def find_problems(settings: Settings, storage: Storage, contracts: ContractBook)
         errors = known_start_problems(settings, storage, topics, contracts)
     problems += [_as_problem(error, settings) for error in errors]
     problems += check_forgotten_topic(settings)
+    problems += check_relay_topic(settings, relay_dead_letter_topic(settings))
     if topics and settings.reroute and not any(isinstance(error, SharedTopics) for error in errors):
         problems += _warn_of_readers(settings, topics)
     return sorted(problems, key=lambda problem: ("error", "warning", "note").index(problem.severity))

@@ -1,7 +1,7 @@
 """Checks the topics as the brokers describe them. Pure."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
@@ -123,6 +123,17 @@ def forgotten_topic_problems(topic: TopicDescription, brokers: int) -> Iterator[
         if "delete" in topic.configs.get("cleanup.policy", "") and topic.config_number(limit, -1) >= 0:
             message = "deletes old records, so a restore can bring forgotten users back"
             yield TopicProblem("error", topic.name, message, f"set {limit}=-1 on {topic.name}", limit)
+
+
+def relay_topic_problems(topic: TopicDescription, brokers: int) -> Iterator[TopicProblem]:
+    """Yield the problems of the relay's dead-letter topic."""
+    for problem in _check_common(topic, brokers):
+        is_compacted = problem.setting == "cleanup.policy"
+        yield (
+            replace(problem, message="is compacted, which keeps only the relay's last note")
+            if is_compacted
+            else problem
+        )
 
 
 def _check_common(topic: TopicDescription, brokers: int) -> Iterator[TopicProblem]:

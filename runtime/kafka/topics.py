@@ -45,6 +45,7 @@ from runtime.kafka.topic_checks import (
     TopicDescription,
     TopicProblem,
     forgotten_topic_problems,
+    relay_topic_problems,
     too_few_partitions,
     topic_problems,
 )
@@ -324,6 +325,16 @@ def check_forgotten_topic(settings: Settings) -> list[TopicProblem]:
     if topic is None:
         return [TopicProblem("note", name, "does not exist", "run: evidence topics create")]
     return [*forgotten_topic_problems(topic, len(read_metadata(client).brokers))]
+
+
+def check_relay_topic(settings: Settings, name: str) -> list[TopicProblem]:
+    """Return the problems of the relay's dead-letter topic. Without a relay, it is missing or hidden."""
+    client = await_brokers(settings.librdkafka())
+    try:
+        topic = _describe(client, [name]).get(name)
+    except NotPermitted:
+        return []
+    return [*relay_topic_problems(topic, len(read_metadata(client).brokers))] if topic else []
 
 
 def prepare_dead_letter_topics(settings: Settings) -> list[str]:

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewPartitions
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from contracts.flags import ContractBook
 from operations.topics.checks import find_problems
+from runtime.kafka.relay_progress import relay_dead_letter_topic
 from runtime.kafka.topics import create_forgotten_topic, out_of_range, topic_offsets
 from sinks.storage import open_storage
 from tests.support.commands import environment, run
@@ -123,3 +124,16 @@ def shell(deployment: Deployment, script: str) -> str:
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
     return ended.stdout
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("policy", "errors"), [("delete", 0), ("compact", 1)])
+def test_the_relays_dead_letter_topic_must_not_be_compacted(apache, deploy, policy, errors):
+    settings = deploy(apache.bootstrap, partitions=1).settings
+    name = relay_dead_letter_topic(settings)
+    admin = AdminClient({"bootstrap.servers": apache.bootstrap})
+    admin.create_topics([NewTopic(name, 1, 1, config={"cleanup.policy": policy})])[name].result()
+    until(lambda: admin.list_topics(name).topics[name].partitions)
+
+    problems = find_problems(settings, open_storage(settings.lake), ContractBook())
+    assert [problem.severity for problem in problems if problem.topic == name] == ["error"] * errors
