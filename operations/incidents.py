@@ -41,7 +41,10 @@ class IncidentReader:
         if not incidents:
             return []
         statuses = _statuses(incidents, self._signals.reviews(), self._rollbacks.read())
-        return [self._with_traffic(status, now, complete_through) if _may_relapse(status, now) else status for status in statuses]
+        return [
+            self._with_traffic(status, now, complete_through) if _may_relapse(status, now) else status
+            for status in statuses
+        ]
 
     def _with_traffic(self, status: IncidentStatus, now: Instant, through: datetime | None) -> IncidentStatus:
         incident = status.incident

@@ -73,7 +73,9 @@ def explain_signal(lake: str | Path, signal: Signal, shown: tuple[Instant, Insta
     return {"signal": signal.model_dump(mode="json", by_alias=True), "owner": contract.owner, **details}
 
 
-def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any], shown: tuple[Instant, Instant]) -> dict[str, Any]:
+def _explain_rule(
+    lake: str | Path, signal: Signal, detector: Detector[Any], shown: tuple[Instant, Instant]
+) -> dict[str, Any]:
     first, through = shown
     bound = signal.evidence.bound
     # The flag file's threshold or kind of rule may have changed since the signal.

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import datetime
 from functools import partial
 from typing import Final
 
@@ -12,7 +11,6 @@ import pyarrow as pa
 from contracts.durations import SECOND, Duration, Instant
 from contracts.errors import DamagedFile
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from contracts.times import to_microseconds as to_instant
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
 from signals.incidents import Incident
 from signals.stories.spans import IncidentTraffic

@@ -5,10 +5,10 @@ import pytest
 from contracts.durations import HOUR, MINUTE
 from operations.recent_traffic import RecentTraffic
 from signals.incidents import incidents_of
-from tests.support.signals.example import SIGNAL
 from sinks.committing.archives import MAX_INLINE_ENTRIES
 from sinks.committing.lineage import newest_manifests
 from tests.support.pipeline.lab import NOON, Lab, exposure
+from tests.support.signals.example import SIGNAL
 
 NOW = NOON + HOUR
 

@@ -1,4 +1,4 @@
-"""A deployment whose candidate fails, and whose flag people change. It logs each request, and each change of the flag."""
+"""A deployment whose candidate fails, and whose flag people change. It logs requests, and changes of the flag."""
 
 import json
 import os
@@ -20,6 +20,8 @@ from tests.support.guarded_deployment import STEP, GuardedDeployment
 
 
 class FlagChange(NamedTuple):
+    """An entry of the flag service's log."""
+
     at: int
     by: str
     serves_candidate: bool

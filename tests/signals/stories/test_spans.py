@@ -5,8 +5,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from contracts.durations import HOUR, MINUTE, SECOND
-from signals.stories.spans import IncidentTraffic, find_spans
+from contracts.durations import MINUTE, SECOND
+from signals.stories.spans import find_spans
 from tests.support.signals.stories import traffic_of
 
 

@@ -1,7 +1,6 @@
 """What lists, pages, commands and notifications say about an incident whose rollback was undone, or never made."""
 
 import json
-from concurrent.futures import Future
 from dataclasses import replace
 
 import msgspec
@@ -13,21 +12,20 @@ from contracts.releases.steps import Split, Step
 from contracts.times import to_datetime
 from readout.show import incident_words, story_words
 from readout.show.web.signals import incident_page, incidents_page
-from responder.rollbacks.story_notifications import MAX_WAIT
 from runtime.clock import Clock
 from signals.incident_status import IncidentStatus
 from signals.incidents import incidents_of
 from signals.responses import RollbackEvent, RollbackReader, RollbackRecord
-from signals.store import Acknowledgement, IssueReview, SignalStore
+from signals.store import Acknowledgement, IssueReview
 from signals.stories import traffic as traffic_module
 from signals.stories.story import story_times
 from signals.stories.traffic import TrafficReader
 from sinks.committing.lineage import newest_manifests
-from tests.support.signals.stories import traffic_of
 from tests.support.http_requests import get
 from tests.support.incident_deployment import IncidentDeployment
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.signals.example import SIGNAL
+from tests.support.signals.stories import traffic_of
 from tests.support.waiting import until
 from tests.support.web_server import served
 
@@ -230,5 +228,3 @@ def test_a_large_flag_is_estimated_from_some_partitions(world, monkeypatch):
     sampled = replace(status, traffic=reader.read(manifests, world.time))
     assert sampled.story.spans[0].requests == 4 * status.story.spans[0].requests
     assert story_words.describe_gap(sampled, world.time) == "The requests are estimated from 25% of the units."
-
-
