@@ -13,7 +13,7 @@ Feedback points to its request, because a request that collected feedback would 
 | `export`, `process`, `metrics` | one export; the process that repeats it; that process's metrics |
 | `specs` | the tables and their columns |
 | `index/` | what is known of the lake without reading it |
-| `hours/`, `rows/` | the tables with a file per hour: their inputs, the due files, and their rows |
+| `hours/`, `rows/` | the tables with a file per day or hour: their inputs, the due files, and their rows |
 | `comparisons/` | `units`, `unit_metrics`, `results`, `results_over_time` and `segments` |
 | `erasure` | the promise of `evidence forget` |
 | `destination/` | the folder, and its two formats |

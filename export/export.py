@@ -19,6 +19,7 @@ from export.destination.place import ExportDestination
 from export.erasure import Erasure
 from export.hours.rounds import DailyExport
 from export.lake_state import read_erasure
+from export.old_exports import stop_old_exports
 from operations.readout_jobs.isolation.child import call_for_reply
 from operations.results.tables import flag_keys
 from runtime.clock import Clock
@@ -81,6 +82,7 @@ class TableExport:
         self.erasure.skip_earlier_requests()
         self.destination.claim(lake_id)
         self.destination.check_tables()
+        self._stop_old_exports()
 
     def run(self, progress: Progress = no_progress) -> ExportedTables:
         """Bring all tables up to date in this process. A flag that fails keeps its rows, and is among the problems."""
@@ -113,6 +115,7 @@ class TableExport:
 
     def update_events(self, progress: Progress = no_progress) -> bool:
         """Continue a round of the daily tables, and return whether it is over."""
+        self._stop_old_exports()
         return self.daily.update(lambda: partial(self._timer(), 0), progress)
 
     def update_comparisons(self, lane: ComparisonLane, share: float = 1) -> bool:
@@ -125,17 +128,22 @@ class TableExport:
         drop_unlisted(self._location, newest_manifests(self.lake))
         self.destination.delete_unused()
 
-    def record(self, **state: object) -> None:
-        """Record this export in the lake, with further fields of `TablesExport`. A read-only lake is no error."""
+    def record(self, **state: object) -> bool:
+        """Record this export in the lake, with further fields of `TablesExport`. Return False if it is read-only."""
         record = TablesExport(
             self.destination.place.place, self.destination.format, self.clock.now(), flags=self.destination.flags
         )
         try:
-            record_export(self.lake, msgspec.structs.replace(record, **state))
+            record_export(self.lake, msgspec.structs.replace(record, knows_whole_days=True, **state))
         except StorageUnavailable as error:
             if not self._has_warned:
                 log.warning("`evidence forget` and `evidence status` do not know of this export: %s", error)
             self._has_warned = True
+            return False
+        return True
+
+    def _stop_old_exports(self) -> None:
+        stop_old_exports(self.lake, self.destination, self.clock.now(), self.record)
 
     def _timer(self, share: float = 1) -> Callable[[Duration], bool]:
         """Return a function that says whether work of some cost would end before the next publication is due."""

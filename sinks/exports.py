@@ -47,6 +47,8 @@ class TablesExport(msgspec.Struct, frozen=True, tag="tables"):
     """The only flags that the tables have; empty for all flags."""
     events_through: Instant | None = None
     """A running export has also written the records up to this time, but their distant copies wait for a sweep."""
+    knows_whole_days: bool = False
+    """False up to version 0.17.0, which writes only a file per hour."""
 
     @property
     def current_through(self) -> Instant | None:

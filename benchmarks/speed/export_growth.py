@@ -28,7 +28,7 @@ from export.index.recent_subjects import RecentSubjects
 from export.index.record_hashes import HOURS_PER_DAY, Hasher, Records, SubjectKind
 from export.rows.call_reader import CallReader
 from export.rows.call_tables import call_tables
-from export.rows.hour_rows import divide_by_hour
+from export.rows.hour_rows import divide_by_file
 from export.rows.request_rules import Reports, Trait, read_rules
 from export.specs import EVENTS
 from sinks.formats.parquet import ROW_GROUP_ROWS
@@ -88,10 +88,10 @@ def _time_requests(events: int) -> Iterator[float]:
         for _ in range(3):
             began = time.process_time()
             reader = CallReader(lambda _: (scratch / "events").read_bytes(), rules)
-            calls = reader.read([_HOUR], [], events * 6 // 7, scratch)
+            calls = reader.read(["events"], [], events * 6 // 7, scratch)
             for spec, batches in call_tables(calls, [_HOUR], rules, scratch):
-                with divide_by_hour(spec, batches, scratch) as rows_of:
-                    write_file(scratch / spec.name, spec, "", rows_of(_HOUR))
+                with divide_by_file(spec, batches, [[_HOUR]], scratch) as rows_of:
+                    write_file(scratch / spec.name, spec, "", rows_of(0))
             yield time.process_time() - began
 
 

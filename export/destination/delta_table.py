@@ -16,6 +16,7 @@ from deltalake.transaction import AddAction, RemoveAction
 
 from contracts.durations import Instant
 from contracts.errors import StorageUnavailable
+from export.destination.layout import fit_change
 from export.destination.place import ListedFile, list_files
 from export.destination.table import FILE_KEY, TableFile, describe_file
 from export.specs import TableSpec
@@ -120,10 +121,10 @@ class DeltaFiles:
         if not new and not removed:
             return
         with self._uploading:
-            added = parallel_map(lambda key: self._upload(key, new[key]), new)
+            added = dict(zip(new, parallel_map(lambda key: self._upload(key, new[key]), new), strict=True))
             with self._translated_errors():
-                _retry_conflicts(lambda: self._commit(added, {*new, *removed}))
-            self._listed = self._listed | dict(zip(new, added, strict=True))  # for `read`
+                _retry_conflicts(lambda: self._commit(added, removed))
+            self._listed = self._listed | added  # for `read`
 
     def delete_unused(self, *, at_once: bool = False) -> None:
         """See `Table.delete_unused`. Of other writers' files, it deletes only those that the log has listed.
@@ -167,21 +168,24 @@ class DeltaFiles:
         names = {name for name in stored if not name.startswith(_LOG) and not name.endswith(GUARDS)}
         return names - {file.name for file in self._listed.values()}
 
-    def _commit(self, added: list[_Listed], replaced: set[str]) -> None:
+    def _commit(self, added: Mapping[str, _Listed], removed: Collection[str]) -> None:
         """Raise CommitFailedError if the log has changed since it was read.
 
         Delta itself would retry, and accept two files with one key.
         """
         log = self._open_log()
+        listed = _listed_files(log)
+        change = fit_change(listed, added, removed)
         now_ms = self._clock() // 1_000
         removals = [
             RemoveAction(name, True, now_ms, size=size, partition_values=_partition_values(name))  # noqa: FBT003
-            for key, (name, size, _) in _listed_files(log).items()
-            if key in replaced
+            for key, (name, size, _) in listed.items()
+            if key in change.new or key in change.removed
         ]
         additions = [
             AddAction(name, size, _partition_values(name), now_ms, True, json.dumps({"numRecords": file.rows}))  # noqa: FBT003
-            for name, size, file in added
+            for key, (name, size, file) in added.items()
+            if key in change.new
         ]
         actions: list[AddAction | RemoveAction] = [*additions, *removals]
         if actions:

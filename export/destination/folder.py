@@ -15,6 +15,7 @@ import msgspec
 from contracts.durations import Instant
 from contracts.errors import SettingsError
 from export.destination.cache_file import CACHE_FOLDER
+from export.destination.day_swaps import locked
 from export.destination.parquet_table import ParquetTable
 from export.destination.place import ExportDestination, has_files, top_names
 from export.destination.table import Table, write_file
@@ -33,9 +34,16 @@ _ABANDONED_S: Final = 600
 """No export is still writing a half-written file or an empty folder of this age."""
 
 
+class _FormatWithDays(msgspec.Struct, frozen=True):
+    """The format of tables that may have files of whole days. Versions up to 0.17.0 expect a text, and so stop."""
+
+    name: str
+    whole_days_since: Instant = 0
+
+
 class _Marker(msgspec.Struct, frozen=True):
     lake_id: str
-    format: str
+    format: str | _FormatWithDays
     tables: list[str] = []
     """The tables that an export has claimed. Version 0.13.0 lists none."""
     flags: list[str] = []
@@ -62,6 +70,8 @@ class TableDestination:
         self.storage = place.storage if is_bucket(place.place) else LocalStorage(directory, drafts=directory)
         self._own_names = {MARKER}
         self._began_s = time.time()
+        self.whole_days_since: Instant | None = None
+        """From when a day may be one file, as of the last claim; None if the marker does not allow that."""
         self._skipped: set[str] | None = None
         """The optional tables whose names a user has taken; None before the first claim."""
         self._tables: dict[str, Table] = {spec.name: ParquetTable(self.storage, spec, place.place) for spec in TABLES}
@@ -79,6 +89,19 @@ class TableDestination:
         """The tables that this export writes, by name."""
         return {name: table for name, table in self._tables.items() if name not in (self._skipped or ())}
 
+    def can_swap_days(self) -> bool:
+        """Return whether a day can change its layout, which takes a commit or a lock. The folder must exist."""
+        if self.format == "delta" or is_bucket(self.place.place):
+            return self.format == "delta"
+        with locked(self.place.place) as has_lock:
+            return has_lock
+
+    def allow_whole_days(self, since: Instant) -> None:
+        """Note in the marker from when a day may be one file."""
+        if marker := self._read_marker():
+            self._write_marker(msgspec.structs.replace(marker, format=_FormatWithDays(self.format, since)))
+            self.whole_days_since = since
+
     def has_flag(self, flag_key: str | None) -> bool:
         """Return whether the tables have a flag's rows. An event without a flag may belong to any."""
         return not self.flags or flag_key is None or flag_key in self.flags
@@ -92,12 +115,13 @@ class TableDestination:
             if found is None and others:
                 raise self._error(f"has other files, such as {others[0]}", "name an empty folder")
 
-        marker = found or _Marker(lake_id, self.format, flags=self.flags)
+        marker = found or self._new_marker(lake_id)
+        stored_format = marker.format if isinstance(marker.format, str) else marker.format.name
         if marker.lake_id != lake_id:
             raise self._error("has the tables of another lake", "name another folder, or delete this one")
-        if marker.format != self.format:
-            fix = f"add --format {marker.format}, or name another folder"
-            raise self._error(f"has tables in the format {marker.format}", fix)
+        if stored_format != self.format:
+            fix = f"add --format {stored_format}, or name another folder"
+            raise self._error(f"has tables in the format {stored_format}", fix)
         if marker.flags != self.flags:
             fix = f"write {shlex.join(flag_options(marker.flags))}" if marker.flags else "leave out --flag"
             raise self._error(
@@ -105,6 +129,7 @@ class TableDestination:
             )
 
         self._claim_tables(marker)
+        self.whole_days_since = None if isinstance(marker.format, str) else marker.format.whole_days_since
         # If the place is emptied during a round, these come back before the marker.
         self._own_names.update(self.tables, [CACHE_FOLDER, ERASURE_FILE])
 
@@ -170,8 +195,14 @@ class TableDestination:
         self._skipped.difference_update(marker.tables)  # another export may have claimed them since
 
         if unclaimed := self.tables.keys() - marker.tables:
-            claimed = msgspec.structs.replace(marker, tables=[*marker.tables, *sorted(unclaimed)])
-            self.storage.replace(MARKER, msgspec.json.encode(claimed))
+            self._write_marker(msgspec.structs.replace(marker, tables=[*marker.tables, *sorted(unclaimed)]))
+
+    def _new_marker(self, lake_id: str) -> _Marker:
+        is_always_hourly = self.format == "parquet" and is_bucket(self.place.place)
+        return _Marker(lake_id, self.format if is_always_hourly else _FormatWithDays(self.format), flags=self.flags)
+
+    def _write_marker(self, marker: _Marker) -> None:
+        self.storage.replace(MARKER, msgspec.json.encode(marker))
 
     def _read_marker(self) -> _Marker | None:
         try:

@@ -1,6 +1,6 @@
 """A table of plain Parquet files. A file's name is its key, so replacing it is one atomic step."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -8,11 +8,14 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from contracts.errors import StorageUnavailable
 from export.destination.cache_file import CacheFile
+from export.destination.day_swaps import GUARD, guarded, locked
+from export.destination.layout import WHOLE_DAY, fit_change, folder_of, is_whole_day
 from export.destination.place import ListedFile, list_files, read_tail
 from export.destination.table import FILE_KEY, TableFile, describe_file
 from export.specs import TableSpec
-from sinks.storage import Storage, parallel_map
+from sinks.storage import Storage, is_bucket, parallel_map
 
 _EXTENSION: Final = ".parquet"
 _TAIL_BYTES: Final = 64 * 2**10
@@ -35,19 +38,30 @@ class ParquetTable:
         self._known: _Descriptions | None = None
 
     def files(self) -> dict[str, TableFile]:
-        described = self._describe_all(list_files(self._place, self.spec.name))
+        listing = list_files(self._place, self.spec.name)
+        if _guarded_folders(listing):
+            with locked(self._place):
+                self._finish_swaps(_guarded_folders(listing))
+                listing = list_files(self._place, self.spec.name)
+        described = self._describe_all(listing)
         return {key: file for key, (_, file) in described.items() if file is not None}
 
     def paths(self) -> list[str]:
         names = list_files(self._place, self.spec.name)
-        return [self._name(key) for name in sorted(names) if FILE_KEY.fullmatch(key := name.removesuffix(_EXTENSION))]
+        if folders := _guarded_folders(names):
+            raise StorageUnavailable(
+                f"an export is replacing the files of {self._place}/{self.spec.name}/{min(folders)}; "
+                "try again, or run that export again if it was killed"
+            )
+        return [*map(self._name, sorted(_keys_of(names)))]
 
     def foreign(self) -> list[str]:
         """See `Table.foreign`. A name alone proves nothing: `snapshot-202606011230` could be an experiment's key."""
         listing = list_files(self._place, self.spec.name)
         own = {key + _EXTENSION for key, (_, file) in self._describe_all(listing).items() if file is not None}
         others = sorted(listing.keys() - own)
-        return [name for name in others if not name.startswith("_") and not name.endswith("$folder$")]  # readers skip
+        skipped_by_readers = {name for name in others if name.startswith("_") or name.endswith("$folder$")}
+        return [name for name in others if name not in skipped_by_readers and not name.endswith(f"/{GUARD}")]
 
     def conflicts(self) -> list[str]:
         """See `Table.conflicts`. Readers would take the rows of any other file for the table's."""
@@ -59,13 +73,46 @@ class ParquetTable:
         return None
 
     def update(self, new: Mapping[str, Path], removed: Collection[str] = ()) -> None:
-        parallel_map(lambda key: self._storage.replace(self._name(key), new[key]), new)
-        self._storage.delete(*map(self._name, removed))
+        if not self.spec.is_daily or is_bucket(self._place) or not (new or removed):
+            self._publish(new, removed)
+            return
+
+        with locked(self._place):
+            folders = {*map(folder_of, [*new, *removed])}
+            names = self._list_folders(folders)
+            if unfinished := _guarded_folders(names):
+                self._finish_swaps(unfinished)
+                names = self._list_folders(folders)
+
+            current = _keys_of(names)
+            change = fit_change(current, new, removed)
+            replaced = {(folder_of(key), is_whole_day(key)) for key in change.removed & current}
+            swapped = {folder_of(key) for key in change.new if (folder_of(key), not is_whole_day(key)) in replaced}
+            with guarded(self._storage, [f"{self.spec.name}/{folder}" for folder in swapped]):
+                self._publish({key: path for key, path in new.items() if key in change.new}, change.removed)
 
     def delete_unused(self, *, at_once: bool = False) -> None:  # noqa: ARG002 - a replaced file is gone at once
         """Only store the digests of the hours, which the next start would otherwise read one by one."""
         if self.spec.is_daily:
             self._cache.write(self._describe_all(list_files(self._place, self.spec.name)))
+
+    def _publish(self, new: Mapping[str, Path], removed: Collection[str]) -> None:
+        parallel_map(lambda key: self._storage.replace(self._name(key), new[key]), new)
+        self._storage.delete(*map(self._name, removed))
+
+    def _finish_swaps(self, folders: Iterable[str]) -> None:
+        """Leave one layout in the folders that a killed export has guarded. Call it with the lock."""
+        names = self._list_folders(folders)
+        unfinished = _guarded_folders(names)
+        keys = _keys_of(names)
+        with_day = {folder for folder in unfinished if f"{folder}/{WHOLE_DAY}" in keys}
+        with guarded(self._storage, [f"{self.spec.name}/{folder}" for folder in unfinished]):
+            self._publish({}, [key for key in keys if folder_of(key) in with_day and not is_whole_day(key)])
+
+    def _list_folders(self, folders: Iterable[str]) -> list[str]:
+        return [
+            f"{folder}/{name}" for folder in folders for name in list_files(self._place, f"{self.spec.name}/{folder}")
+        ]
 
     def _describe_all(self, listing: Mapping[str, ListedFile]) -> _Descriptions:
         known = self._known if self._known is not None else self._cache.read() or {}
@@ -102,3 +149,11 @@ class ParquetTable:
 
     def _name(self, key: str) -> str:
         return f"{self.spec.name}/{key}{_EXTENSION}"
+
+
+def _keys_of(names: Iterable[str]) -> set[str]:
+    return {key for name in names if FILE_KEY.fullmatch(key := name.removesuffix(_EXTENSION))}
+
+
+def _guarded_folders(names: Iterable[str]) -> set[str]:
+    return {folder_of(name) for name in names if name.endswith(f"/{GUARD}")}

@@ -16,8 +16,8 @@ from sinks.storage.temporary import translate_temporary_file_errors
 DIGEST_KEY: Final = b"evidence.digest"
 """The key of a file's digest in its Parquet metadata."""
 
-FILE_KEY: Final = re.compile(r"dt=\d{4}-\d\d-\d\d/\d\d|[a-z0-9-]*-[0-9a-f]{12}|results|empty")
-"""A *key* names a file of a table, without its extension: an hour, an experiment, or the only file."""
+FILE_KEY: Final = re.compile(r"dt=\d{4}-\d\d-\d\d/(?:\d\d|day)|[a-z0-9-]*-[0-9a-f]{12}|results|empty")
+"""A *key* names a file of a table, without its extension: a day, an hour, an experiment, or the only file."""
 
 _MAX_GROUP_BYTES: Final = 64 * 2**20
 _FILTERED: Final = FILTER_COLUMNS | {"metric", "candidate", "entered_at", "requested_at", "called_at", "problem"}
@@ -55,7 +55,10 @@ class Table(Protocol):
         """Return the content of a file that `files` has listed, or `update` has written; None if it is gone."""
 
     def update(self, new: Mapping[str, Path], removed: Collection[str] = ()) -> None:
-        """Add or replace files from `write_file`, and remove others. Readers never see two files with one key."""
+        """Add or replace files from `write_file`, and remove others.
+
+        Readers never see two files with one key, nor both layouts of a day; see `fit_change`.
+        """
 
     def delete_unused(self, *, at_once: bool = False) -> None:
         """Delete what readers no longer need. With `at_once`, do not wait for queries that are still running."""

@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Final, Self
+from typing import Self
 
 import numpy as np
 import pyarrow as pa
@@ -13,6 +13,8 @@ import pyarrow.compute as pc
 
 from contracts.durations import DAY
 from contracts.errors import DamagedFile
+from export.destination.layout import hours_of, is_whole_day
+from export.hours.file_plan import DIGEST_DIGITS, PlannedFile, find_small_days, plan_files
 from export.hours.known_hours import KnownHours, checksum_of
 from export.hours.tables import HOURLY_TABLES, SEGMENTS, FromCalls, HourlyTable
 from export.index.file_summaries import SUM, LakeFile, Part, Sums, add_up, possible_hours, with_only
@@ -23,15 +25,14 @@ from export.index.shards import NEAR_DAYS
 from export.rows.file_rows import hours_of_rows
 from export.rows.gap_rows import gap_rows
 from sinks.committing.manifest import SegmentRef
+from sinks.formats.arrays import Booleans
 from sinks.formats.digests import digest_of
 from sinks.formats.file_index import flag_tag, may_have_flag
 from sinks.formats.tables import day_of
 from sinks.snapshot import LakeSnapshot
 from sinks.time_selection import event_times_of
-from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.arrays import hash_rows, is_set
 from unit_metrics.lake.absent_values import AbsentValues, MetricKey
-
-_DIGITS: Final = 10
 
 
 @dataclass(frozen=True)
@@ -54,10 +55,12 @@ class Damage:
         tables = [table for table in HOURLY_TABLES if lake_table in table.lake_tables]
         return cls(file.name, error, tables, possible_hours(file, snapshot), flag_tags)
 
-    def affects(self, rows: pa.Table) -> pa.ChunkedArray:
+    def affects(self, rows: pa.Table) -> Booleans:
         flags = rows["flag_key"].unique().to_pylist()
         affected = [flag for flag in flags if may_have_flag(self.flag_tags, flag)]
-        return pc.is_in(rows["flag_key"], pa.array(affected, pa.string()))
+        hours = hours_of_rows(rows)
+        is_in_hours = (hours >= self.hours.start) & (hours < self.hours.stop)
+        return is_in_hours & is_set(pc.is_in(rows["flag_key"], pa.array(affected, pa.string())))
 
 
 class HourPlan:
@@ -68,6 +71,7 @@ class HourPlan:
     ) -> None:
         self._snapshot = snapshot
         self._shards = shards
+        self._was_ever_swept = was_ever_swept
         damaged = {file.name: (file, error) for shard in shards for file, error in shard.damaged}
         self.damage = [Damage.of(file, error, snapshot) for file, error in damaged.values()]
         first_known_day = math.ceil(max((shard.first_known_hour for shard in shards), default=0) / HOURS_PER_DAY)
@@ -91,9 +95,27 @@ class HourPlan:
             absent_values=_absent_checksums(absent, unjoined_metrics, _unite(s.flags_with_facts for s in shards)),
         )
 
-    def digests(self, table: HourlyTable, existing: Collection[int | None]) -> dict[int, str]:
-        """Return the digest of each known hour that should have a file, given the hours that have one."""
-        damaged = {hour for hour in self.known.damage.get(table.spec.name, ()) if hour in existing}
+    def files(self, table: HourlyTable, existing: Collection[str], *, with_whole_days: bool) -> dict[str, PlannedFile]:
+        """Return the known files that a table should have, given the keys that it has.
+
+        A day keeps its layout while the lake cannot give all its rows: before the first sweep, or with a damaged file.
+        """
+        keys = [key for key in existing if key != table.spec.empty_key]
+        damage = self.known.damage.get(table.spec.name, {})
+        damaged = {hour for key in keys for hour in hours_of(key) if hour in damage} if damage else set()
+        digests = self._digests(table, damaged)
+
+        if self._was_ever_swept:
+            fixed_days = _days_of(damaged)
+        else:
+            fixed_days = _days_of(hour for key in keys for hour in hours_of(key))
+        whole_days = fixed_days & _days_of(hours_of(key).start for key in keys if is_whole_day(key))
+        if with_whole_days:
+            whole_days |= find_small_days(self.known.counts(table.part), _days_of(digests) - fixed_days)
+        return plan_files(digests, whole_days)
+
+    def _digests(self, table: HourlyTable, damaged: set[int]) -> dict[int, str]:
+        """Return the digest of each known hour with rows, given the hours that keep rows of a damaged file."""
         hours = [hour for hour in damaged.union(self.known.counts(table.part)) if hour >= self.first_known_hour]
         digests = digests_of(table, self.known, hours)
         if self.first_known_hour and isinstance(table.rows, FromCalls):
@@ -101,7 +123,7 @@ class HourPlan:
             uncertain = [
                 hour for hour in hours if min(hours_to_read(table, self.known, [hour])) < self.first_known_hour
             ]
-            digests |= {hour: digest_of(digests[hour])[:_DIGITS] for hour in uncertain}
+            digests |= {hour: digest_of(digests[hour])[:DIGEST_DIGITS] for hour in uncertain}
         return digests
 
     def files_for(self, table: HourlyTable, hours: Collection[int]) -> LakeSnapshot:
@@ -126,8 +148,8 @@ def digests_of(table: HourlyTable, known: KnownHours, hours: Sequence[int]) -> d
     """Return a digest of each hour's inputs, and of the table's definition."""
     sums = [sum(checksum for checksum, _ in table.inputs_of(known, hour)) % 2**64 for hour in hours]
     definition = np.full(len(hours), checksum_of(table.spec.definition))
-    hashes = hash_rows(np.array(sums, np.uint64), definition).view(np.uint64) >> 64 - 4 * _DIGITS
-    return {hour: f"{number:0{_DIGITS}x}" for hour, number in zip(hours, hashes.tolist(), strict=True)}
+    hashes = hash_rows(np.array(sums, np.uint64), definition).view(np.uint64) >> 64 - 4 * DIGEST_DIGITS
+    return {hour: f"{number:0{DIGEST_DIGITS}x}" for hour, number in zip(hours, hashes.tolist(), strict=True)}
 
 
 def hours_to_read(table: HourlyTable, known: KnownHours, hours: Iterable[int]) -> set[int]:
@@ -135,9 +157,8 @@ def hours_to_read(table: HourlyTable, known: KnownHours, hours: Iterable[int]) -
     return {needed for hour in hours for _, of_input in table.inputs_of(known, hour) for needed in of_input}
 
 
-def is_current(digest: str, planned: str) -> bool:
-    """Return whether a file has the planned digest. In files of version 0.14.0, ten further digits precede it."""
-    return digest[-_DIGITS:] == planned
+def _days_of(hours: Iterable[int]) -> set[int]:
+    return {hour // HOURS_PER_DAY for hour in hours}
 
 
 def _sum_gaps(snapshot: LakeSnapshot) -> Sums:

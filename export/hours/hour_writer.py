@@ -2,29 +2,29 @@
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
-from functools import cache, cached_property, partial
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 
 import pyarrow as pa
-import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from contracts.durations import HOUR
-from contracts.times import to_datetime, to_microseconds
+from contracts.errors import FilesReplaced
+from contracts.times import to_datetime
 from export.destination.folder import TableDestination, scratch_directory
-from export.destination.table import TableFile, describe_file, write_file
+from export.destination.table import describe_file, write_file
 from export.erasure import without_forgotten
 from export.hours.backlog import Backlog, queue_hours
-from export.hours.hour_plan import Damage, HourPlan, hours_to_read, is_current
+from export.hours.file_plan import FilePlan, is_current
+from export.hours.hour_plan import Damage, HourPlan, hours_to_read
 from export.hours.tables import EVENTS_TABLE, FromCalls, FromLake, HourlyTable
 from export.index.lake_index import StartTimer
 from export.index.record_hashes import find_overused
-from export.rows.call_reader import CallReader, UnreadableHour
+from export.rows.call_reader import CallReader, UnreadableFile
 from export.rows.call_tables import call_tables
 from export.rows.calls import CallPiece
-from export.rows.hour_rows import divide_by_hour
+from export.rows.hour_rows import divide_by_file
 from export.rows.shares import Shares
 from export.specs import EVENTS, TableSpec
 from sinks.formats.arrays import DictionaryColumn
@@ -32,7 +32,8 @@ from sinks.storage import open_storage
 from unit_metrics.tasks.progress import Progress
 from unit_metrics.tasks.reader import LakePart
 
-_Due = Mapping[HourlyTable, set[int]]
+_Hours = Mapping[HourlyTable, set[int]]
+_Keys = Mapping[HourlyTable, set[str]]
 
 
 @dataclass(frozen=True)
@@ -42,31 +43,27 @@ class HourWriter:
     lake: str
     destination: TableDestination
     plan: HourPlan
-    existing: Mapping[HourlyTable, Mapping[str, TableFile]]
-    """The files of each table, in the order of `HOURLY_TABLES`.
-
-    They were listed before the plan's snapshot, so another export's newer files are not removed.
-    """
-    frozen: Mapping[HourlyTable, Collection[str]]
-    """The keys of the hours that stay as they are, like those of unknown days."""
+    files: Mapping[HourlyTable, FilePlan]
+    """In the order of `HOURLY_TABLES`."""
 
     def write(self, backlog: Backlog, start_timer: StartTimer, progress: Progress) -> None:
         """Write each table's due hours in the order of the backlog, which then has the hours that are left.
 
-        If a table needs a damaged file of `events_once`, remove that file. The next step then finds its hour due.
+        If a table needs a damaged file of `events_once`, remove that file. The next step then finds its hours due.
+        Raises FilesReplaced if another export has removed such a file.
         """
-        backlog.begin_step({table.spec.name: self._due_hours(table) for table in self.existing})
-        due_events = {*backlog.due(EVENTS.name)}
+        backlog.begin_step({table.spec.name: files.due_hours() for table, files in self.files.items()})
+        due_events = self.files[EVENTS_TABLE].keys_of(backlog.due(EVENTS.name))
         overdue = self._overdue_hours(backlog)
-        for _, together in groupby(self.existing, lambda table: table.rows):
+        for _, together in groupby(self.files, lambda table: table.rows):
             due = {table: self._writable_hours(table, backlog) for table in together}
             overdue_together = {hour for table in due for hour in overdue[table]}
             try:
                 written = self._write_tables(due, overdue_together, start_timer, progress)
-            except UnreadableHour as error:
-                if error.hour in due_events:  # writing it again would never end
+            except UnreadableFile as error:
+                if error.key in due_events:  # writing it again would never end
                     raise
-                self.destination.tables[EVENTS.name].update({}, [key_of(error.hour)])
+                self.destination.tables[EVENTS.name].update({}, [error.key])
                 return
             for table, hours in written.items():
                 backlog.remove(table.spec.name, hours)
@@ -75,67 +72,60 @@ class HourWriter:
         """Return a table's due hours, except those that wait for an hour of `events_once`."""
         hours = {*backlog.due(table.spec.name)}
         if isinstance(table.rows, FromCalls) and (unwritten := {*backlog.due(EVENTS.name)}):
-            return {hour for hour in hours if unwritten.isdisjoint(hours_to_read(table, self.plan.known, [hour]))}
+            known = self.plan.known
+            waiting = (hour for hour in hours if not unwritten.isdisjoint(hours_to_read(table, known, [hour])))
+            return hours - self.files[table].published_with(waiting)
         return hours
-
-    @cached_property
-    def _planned(self) -> dict[HourlyTable, dict[int, str]]:
-        """The digest of each hour that should have a file."""
-        return {table: self.plan.digests(table, {*map(hour_of, keys)}) for table, keys in self.existing.items()}
-
-    def _due_hours(self, table: HourlyTable) -> list[int]:
-        digests = {hour_of(key): file.digest for key, file in self.existing[table].items()}
-        planned = self._planned[table]
-        outdated = [hour for hour in planned if not is_current(digests.get(hour, ""), planned[hour])]
-        return [hour for hour in outdated if key_of(hour) not in self.frozen.get(table, ())]
 
     def _overdue_hours(self, backlog: Backlog) -> dict[HourlyTable, set[int]]:
         """Return each table's hours that have waited longest, with the hours of `events_once` that these wait for."""
         overdue = {}
-        for table in self.existing:
-            overdue[table] = {*backlog.longest_waiting(table.spec.name, self.plan.known.counts(table.part))}
+        for table, files in self.files.items():
+            longest_waiting = backlog.longest_waiting(table.spec.name, self.plan.known.counts(table.part))
+            overdue[table] = files.published_with(longest_waiting)
             if isinstance(table.rows, FromCalls):
                 overdue[EVENTS_TABLE] |= hours_to_read(table, self.plan.known, overdue[table])
         return overdue
 
-    def _write_tables(
-        self, due: _Due, overdue: set[int], start_timer: StartTimer, progress: Progress
-    ) -> dict[HourlyTable, Collection[int]]:
+    def _write_tables(self, due: _Hours, overdue: set[int], start_timer: StartTimer, progress: Progress) -> _Hours:
         """Publish as many due hours as there is time for, and remove obsolete files. Return the written hours.
 
-        The tables have the same inputs, and their rows are computed together.
+        The tables have the same inputs, and their rows are computed together. A day that gets a file per hour is
+        finished even without time, since readers must get all these files at once.
         """
         first = next(iter(due))
-        hours = set[int]().union(*due.values())
-        queue = queue_hours(hours, self.plan.known.counts(first.part), overdue)
+        counts = self.plan.known.counts(first.part)
+        remaining = set[int]().union(*due.values())
+        queue = queue_hours(remaining, counts, overdue)
         has_time = start_timer()
-        new: dict[HourlyTable, dict[int, Path]] = {table: {} for table in due}
+        new: dict[HourlyTable, dict[str, Path]] = {table: {} for table in due}
+        begun: _Hours = {table: set() for table in due}
         with scratch_directory() as scratch:
             for number, group in enumerate([*queue.urgent, *queue.others]):
-                if number >= len(queue.urgent) and not has_time():
-                    break
-                day = f"{to_datetime(group[0] * HOUR):%-d %b}"
-                done = 1 - len(hours) / max(len(self._planned[table]) for table in due)
-                progress(f"Exporting {first.spec.name} of {day}", done)
-                for table, hour, path in self._write_hours(due, group, Path(scratch)):
-                    new[table][hour] = path
-                hours.difference_update(group)
+                allowed = due if number < len(queue.urgent) or has_time() else begun
+                keys = {table: self.files[table].keys_of(allowed[table] & {*group}) - {*new[table]} for table in due}
+                hours = sorted(set[int]().union(*(self._hours_of(table, keys[table]) for table in due)))
+                if not hours:
+                    continue
+
+                day = f"{to_datetime(hours[-1] * HOUR):%-d %b}"
+                progress(f"Exporting {first.spec.name} of {day}", 1 - len(remaining) / max(len(counts), len(remaining)))
+                for table, key, path in self._write_files(keys, hours, Path(scratch)):
+                    new[table][key] = path
+                for table in due:
+                    begun[table].update(self.files[table].published_with(self._hours_of(table, keys[table])))
+                remaining.difference_update(group)
 
             for table, paths in new.items():
-                keys = self.existing[table].keys() - {table.spec.empty_key}
-                kept = {key for key in keys if hour_of(key) in self._planned[table] or self._stays(table, key)}
-                by_key = {key_of(hour): path for hour, path in paths.items()}
-                self.destination.update(table.spec, self.existing[table], by_key, kept)
-        return {table: paths.keys() for table, paths in new.items()}
+                files = self.files[table]
+                self.destination.update(table.spec, files.existing, paths, files.kept(paths) - {table.spec.empty_key})
+        return begun
 
-    def _stays(self, table: HourlyTable, key: str) -> bool:
-        """Return whether a file is frozen, or in the folder of an unknown day. Another writer may have merged it."""
-        folder, _, _ = key.partition("/")
-        is_frozen = hour_of(key) is not None and key in self.frozen.get(table, ())
-        return is_frozen or (hour_of(f"{folder}/00") or 0) < self.plan.first_known_hour
+    def _hours_of(self, table: HourlyTable, keys: Iterable[str]) -> set[int]:
+        return {hour for key in keys for hour in self.files[table].planned[key].hours}
 
-    def _write_hours(self, due: _Due, hours: Sequence[int], scratch: Path) -> Iterator[tuple[HourlyTable, int, Path]]:
-        """Write a temporary file for each of these hours that is due. An hour of only surplus copies has no rows."""
+    def _write_files(self, due: _Keys, hours: Sequence[int], scratch: Path) -> Iterator[tuple[HourlyTable, str, Path]]:
+        """Write a temporary file for each key, given all their hours. A file of only surplus copies has no rows."""
         first = next(iter(due))
         damages: list[Damage] = []
         has_current_events = True
@@ -152,63 +142,49 @@ class HourWriter:
         tables = {table.spec: table for table in due}
         for spec, batches in (pair for pair in computed if pair[0] in tables):
             table = tables[spec]
-            with divide_by_hour(spec, batches, scratch) as rows_of:
-                for hour in due[table].intersection(hours):
-                    pieces = rows_of(hour)
+            files = {key: self.files[table].planned[key] for key in sorted(due[table])}
+            with divide_by_file(spec, batches, [file.hours for file in files.values()], scratch) as rows_of:
+                for position, (key, file) in enumerate(files.items()):
+                    pieces = rows_of(position)
                     for damage in damages:
-                        if hour in damage.hours:
-                            pieces = self._with_earlier_rows(spec, pieces, hour, damage)
-                    path = scratch / f"{spec.name}-{hour}.parquet"
-                    write_file(path, spec, self._planned[table][hour] if has_current_events else "", pieces)
-                    yield table, hour, path
+                        if any(hour in damage.hours for hour in file.hours):
+                            pieces = self._with_earlier_rows(spec, pieces, key, damage)
+                    path = scratch / f"{spec.name}-{file.hours[0]}.parquet"
+                    write_file(path, spec, file.digest if has_current_events else "", pieces)
+                    yield table, key, path
 
     def _of_own_flags(self, rows: pa.RecordBatch) -> pa.RecordBatch:
         if not self.destination.flags:
             return rows
         return rows.filter(DictionaryColumn.encode(rows["flag_key"]).where(self.destination.has_flag))
 
-    def _read_calls(self, table: HourlyTable, hours: Sequence[int], scratch: Path) -> tuple[Shares[CallPiece], bool]:
+    def _read_calls(self, table: HourlyTable, hours: Collection[int], scratch: Path) -> tuple[Shares[CallPiece], bool]:
         """Return the calls of some hours, and whether their events were the planned ones, and not another export's."""
-        events = self.destination.tables[EVENTS.name]
-        planned = self._planned[EVENTS_TABLE]
+        events = self.files[EVENTS_TABLE]
         outdated = []
 
-        def read_hour(hour: int) -> bytes | None:
-            if hour < self.plan.first_known_hour:
-                return events.read(key_of(hour))
-            content = events.read(key_of(hour)) if hour in planned else None
-            digest = describe_file(pq.read_metadata(pa.BufferReader(content))).digest if content else ""
-            if not is_current(digest, planned.get(hour, "")):
-                outdated.append(hour)
+        def read_file(key: str) -> bytes:
+            content = self.destination.tables[EVENTS.name].read(key)
+            if content is None:
+                raise FilesReplaced(f"the file {key} of {EVENTS.name} was removed during the export, run it again")
+            digest = describe_file(pq.read_metadata(pa.BufferReader(content))).digest
+            if key in events.planned and not is_current(digest, events.planned[key].digest):
+                outdated.append(key)
             return content
 
         known = self.plan.known
         overused = self.plan.overused
-        reader = CallReader(read_hour, known.rules, partial(find_overused, overused) if len(overused) else None)
+        reader = CallReader(read_file, known.rules, partial(find_overused, overused) if len(overused) else None)
         records = sum(known.counts(table.part).get(hour, 0) for hour in hours)
-        return reader.read(hours, hours_to_read(table, self.plan.known, hours), records, scratch), not outdated
+        context = events.keys_of(hours_to_read(table, known, hours))
+        return reader.read(events.keys_of(hours), context, records, scratch), not outdated
 
     def _with_earlier_rows(
-        self, spec: TableSpec, pieces: Iterable[pa.Table], hour: int, damage: Damage
+        self, spec: TableSpec, pieces: Iterable[pa.Table], key: str, damage: Damage
     ) -> Iterator[pa.Table]:
-        """Yield an hour's rows. Those of the flags with a damaged file come from the table instead of the lake."""
+        """Yield a file's rows. Those that a damaged file may have come from the table instead of the lake."""
         for rows in pieces:
-            yield rows.filter(pc.invert(damage.affects(rows)))
-        if content := self.destination.tables[spec.name].read(key_of(hour)):
+            yield rows.filter(~damage.affects(rows))
+        if content := self.destination.tables[spec.name].read(key):
             earlier = pq.read_table(pa.BufferReader(content))
             yield without_forgotten(open_storage(self.lake), earlier.filter(damage.affects(earlier)))
-
-
-@cache
-def key_of(hour: int) -> str:
-    return f"{to_datetime(hour * HOUR):dt=%Y-%m-%d/%H}"
-
-
-@cache
-def hour_of(key: str) -> int | None:
-    """Return the hour of a file; None for another writer's file."""
-    try:
-        start = datetime.fromisoformat(key.removeprefix("dt=").replace("/", "T"))
-    except ValueError:
-        return None
-    return to_microseconds(start.replace(tzinfo=UTC)) // HOUR

@@ -9,9 +9,11 @@ from contracts.durations import HOUR, SECOND, Instant
 from contracts.errors import DamagedFile
 from export.destination.cache_file import CacheFile
 from export.destination.folder import TableDestination
+from export.destination.layout import folder_of, key_of_hour
 from export.hours.backlog import Backlog
+from export.hours.file_plan import FilePlan, PlannedFile
 from export.hours.hour_plan import Damage, HourPlan
-from export.hours.hour_writer import HourWriter, hour_of, key_of
+from export.hours.hour_writer import HourWriter
 from export.hours.tables import HOURLY_TABLES, HourlyTable
 from export.index.lake_index import IndexState, LakeIndex, StartTimer
 from export.lake_state import LakeState
@@ -141,9 +143,15 @@ class DailyExport:
         was_ever_swept = self._index.state.swept_at is not None
         plan = HourPlan(snapshot, shards, state.erasure, was_ever_swept=was_ever_swept)
         self.problems = {damage.name: self._describe(damage, state.erasure) for damage in plan.damage}
-        self._frozen = {} if was_ever_swept else self._still_frozen(plan, existing)
-        writer = HourWriter(self._lake, self._destination, plan, existing, self._frozen)
-        writer.write(self._backlog, start_timer, progress)
+        since = self._destination.whole_days_since
+        with_whole_days = since is not None and since <= self._clock() and self._destination.can_swap_days()
+        planned = {table: plan.files(table, keys, with_whole_days=with_whole_days) for table, keys in existing.items()}
+        self._frozen = {} if was_ever_swept else self._still_frozen(planned, existing)
+        files = {
+            table: FilePlan(existing[table], planned[table], plan.first_known_hour, self._frozen.get(table, ()))
+            for table in existing
+        }
+        HourWriter(self._lake, self._destination, plan, files).write(self._backlog, start_timer, progress)
 
         if abs(self._clock() - (self._cached_at or 0)) >= CACHE_INTERVAL:
             self._store_index()
@@ -161,11 +169,11 @@ class DailyExport:
         return True
 
     def _still_frozen(
-        self, plan: HourPlan, existing: Mapping[HourlyTable, Collection[str]]
+        self, files: Mapping[HourlyTable, Mapping[str, PlannedFile]], existing: Mapping[HourlyTable, Collection[str]]
     ) -> dict[HourlyTable, dict[str, str | None]]:
         frozen = {}
         for table, keys in existing.items():
-            planned = {key_of(hour): digest for hour, digest in plan.digests(table, {*map(hour_of, keys)}).items()}
+            planned = {key: file.digest for key, file in files[table].items()}
             before = self._frozen.get(table, {key: planned.get(key) for key in keys})
             frozen[table] = {key: digest for key, digest in before.items() if planned.get(key) == digest}
         return frozen
@@ -174,6 +182,6 @@ class DailyExport:
         problem = f"some rows are not updated: {damage.error}"
         if not erasure:
             return problem
-        first, last = key_of(damage.hours[0]), key_of(damage.hours[-1])
+        first, last = (folder_of(key_of_hour(hour)) for hour in (damage.hours[0], damage.hours[-1]))
         tables = " and ".join(table.spec.name for table in damage.tables)
-        return f"{problem}. Until then, a text in the files {first} to {last} of {tables} may mention a forgotten ID"
+        return f"{problem}. Until then, a text in the folders {first} to {last} of {tables} may mention a forgotten ID"

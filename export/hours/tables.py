@@ -1,10 +1,9 @@
-"""The tables with a file per hour. Each states once what an hour's rows depend on, and how they are computed.
+"""The daily tables. Each states once what an hour's rows depend on, and how they are computed.
 
 An hour's digest is made of its inputs' checksums, and its rows are computed from its inputs' hours. So the two cannot
 disagree. To add a table, add its `TableSpec`, and a line to `HOURLY_TABLES`.
 
-Hours are never merged into days. A reader of plain Parquet would see a merge halfway, and a late record would rewrite
-a whole day.
+The hours of a small day share a file; see `file_plan.py`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -39,7 +38,7 @@ class FromCalls:
 
 @dataclass(frozen=True, eq=False)
 class HourlyTable:
-    """A table with a file for each hour in which the lake has rows of `part`."""
+    """A table with rows in each hour in which the lake has rows of `part`."""
 
     spec: TableSpec
     part: Part

@@ -1,10 +1,11 @@
 """Summarizes each file of the lake, so that it is read only once: sums of hashes by hour, and its calls' traits."""
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from functools import cached_property, lru_cache
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 import msgspec
@@ -16,10 +17,10 @@ from contracts.durations import DAY, HOUR
 from export.index.record_hashes import Hasher, RecordMark, Records, with_event_columns
 from export.rows.file_rows import FileRows, hours_of_rows
 from export.rows.request_rules import CallRecords, FirstAnswer, Trait, earliest
-from export.specs import EVENTS, FACTS, PROBLEMS
+from export.specs import EVENTS, FACTS, PROBLEMS, TableSpec
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.anonymous_units import find_anonymous
-from sinks.formats.arrays import Booleans, Integers, is_run_start
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_run_start
 from sinks.formats.tables import day_of, read_table_file
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import Storage
@@ -34,6 +35,10 @@ SUM: Final = np.dtype([("hour", "<u4"), ("part", "u1"), ("count", "<u4"), ("sum"
 """The row count and the sum of row hashes, for one `Part` and hour. Closes and compactions do not change them."""
 
 Sums = npt.NDArray[np.void]
+
+_FILES_PER_GROUP: Final = 200
+_ROWS_PER_GROUP: Final = 50_000
+_FILE_NUMBER: Final = "file_number"
 
 
 class Part(IntEnum):
@@ -84,6 +89,32 @@ class FileSummary(msgspec.Struct, frozen=True, array_like=True):
         return np.frombuffer(self.packed_sums, SUM)
 
 
+@dataclass
+class _Findings:
+    """What has been read of one file so far."""
+
+    records: list[Records] = field(default_factory=list)
+    sums: list[Sums] = field(default_factory=list)
+    traits: defaultdict[int, set[Trait]] = field(default_factory=lambda: defaultdict(set))
+    versioned: defaultdict[int, set[VersionedEvent]] = field(default_factory=lambda: defaultdict(set))
+    answers: list[FirstAnswer] = field(default_factory=list)
+    flagless_outcomes: set[str] = field(default_factory=set)
+    flags_with_facts: set[str] = field(default_factory=set)
+
+    def summarize(self) -> tuple[FileSummary, Records]:
+        records = Records.concatenate(self.records)
+        summary = FileSummary(
+            add_up([sum_events(records), *self.sums]).tobytes(),
+            traits={day: msgspec.json.encode(sorted(of_day)) for day, of_day in self.traits.items()},
+            versioned={hour: sorted(events, key=repr) for hour, events in self.versioned.items()},
+            days=records.days,
+            flagless_outcomes=sorted(self.flagless_outcomes),
+            flags_with_facts=sorted(self.flags_with_facts),
+            answers=earliest(self.answers),
+        )
+        return summary, records
+
+
 @dataclass(frozen=True)
 class FileReader:
     """Reads the files of a snapshot. Raises the errors of `read_table_file`."""
@@ -96,59 +127,62 @@ class FileReader:
     def rows(self) -> FileRows:
         return FileRows(self.storage, self.snapshot)
 
-    def summarize(self, file: LakeFile, is_open: Booleans | None) -> tuple[FileSummary, Records]:
-        """Return a file's summary, and the hashes of its events. `is_open` selects the rows of a segment."""
-        traits = defaultdict[int, set[Trait]](set)
-        versioned = defaultdict[int, set[VersionedEvent]](set)
+    def summarize(
+        self, files: Sequence[LakeFile], is_open: Booleans | None = None
+    ) -> list[tuple[FileSummary, Records]]:
+        """Return each file's summary, and the hashes of its events. `is_open` selects the rows of a single segment.
 
-        answers: list[FirstAnswer] = []
-        flagless_outcomes = set[str]()
-        flags_with_facts = set[str]()
+        The rows of all files are hashed together, since that takes 20 ms however few they are.
+        """
+        found = [_Findings() for _ in files]
+        for rows, numbers in _combine_files(self._read_events(file, is_open) for file in files):
+            self._describe_events(rows, numbers, found)
 
-        def describe(calls: CallRecords, records: Records) -> None:
-            for day, trait in calls.traits_by_day():
-                traits[day].add(trait)
-            answers.extend(calls.first_answers())
-            for hour, event in _versioned_events(calls.events.rows, records):
-                versioned[hour].add(event)
-            if isinstance(file, FileRef) and file.table == "unit_events":
-                rows = calls.events.rows
-                may_count = calls.events.is_outcome & ~find_anonymous(rows["unit_id"])
-                flagless_outcomes.update(rows["event"].filter(may_count).unique().to_pylist())
-
-        records = self.hash_events(file, is_open, describe)
-        sums = [sum_events(records)]
         for spec, part in ((FACTS, Part.FACTS), (PROBLEMS, Part.PROBLEMS)):
-            for rows in self.rows.read(spec, file) if isinstance(file, FileRef) else ():
-                sums.append(_sum_by_hour(part, hours_of_rows(rows), self.hasher.hash_rows(rows)))
-                if spec is FACTS:
-                    flags_with_facts.update(rows["flag_key"].unique().to_pylist())
+            for rows, numbers in _combine_files(self._read_rows(spec, file) for file in files):
+                hours, hashes = hours_of_rows(rows), self.hasher.hash_rows(rows)
+                for number, own in _rows_by_file(numbers):
+                    found[number].sums.append(_sum_by_hour(part, hours[own], hashes[own]))
+                    if spec is FACTS:
+                        found[number].flags_with_facts.update(rows["flag_key"][own].unique().to_pylist())
 
-        totals = add_up(sums)
-        has_letters = isinstance(file, FileRef) and file.table != "events" and (totals["part"] == Part.PROBLEMS).any()
-        summary = FileSummary(
-            totals.tobytes(),
-            traits={day: msgspec.json.encode(sorted(of_day)) for day, of_day in traits.items()},
-            versioned={hour: sorted(events, key=repr) for hour, events in versioned.items()},
-            days=records.days,
-            flagless_outcomes=sorted(flagless_outcomes),
-            flags_with_facts=sorted(flags_with_facts),
-            answers=earliest(answers),
-            basis=self.rows.ledger if has_letters else "",
-        )
-        return summary, records
+        summaries = []
+        for file, findings in zip(files, found, strict=True):
+            summary, records = findings.summarize()
+            if isinstance(file, FileRef) and file.table != "events" and (summary.sums["part"] == Part.PROBLEMS).any():
+                summary = msgspec.structs.replace(summary, basis=self.rows.ledger)
+            summaries.append((summary, records))
+        return summaries
 
-    def hash_events(
-        self, file: LakeFile, is_open: Booleans | None, describe: Callable[[CallRecords, Records], None] | None = None
-    ) -> Records:
-        """Return the hashes of a file's events, in their order. `describe` sees each batch of them."""
-        pieces = []
-        for rows in map(pa.table, combine_batches(self._read_events(file, is_open))):
-            calls = CallRecords(rows)
-            pieces.append(self.hasher.hash_events(rows, calls))
-            if describe:
-                describe(calls, pieces[-1])
-        return Records.concatenate(pieces)
+    def hash_events(self, file: LakeFile, is_open: Booleans | None) -> Records:
+        """Return the hashes of a file's events, in their order."""
+        pieces = map(pa.table, combine_batches(self._read_events(file, is_open)))
+        return Records.concatenate(self.hasher.hash_events(rows, CallRecords(rows)) for rows in pieces)
+
+    def _describe_events(self, rows: pa.Table, numbers: Integers, found: Sequence[_Findings]) -> None:
+        """Add some events to the findings of their files."""
+        calls = CallRecords(rows)
+        records = self.hasher.hash_events(rows, calls)
+        files = DictionaryColumn(numbers, [*range(len(found))])
+        for number, day, trait in calls.traits_by_day(files):
+            found[number].traits[day].add(trait)
+        for number, answer in calls.first_answers(files):
+            found[number].answers.append(answer)
+
+        may_count = calls.events.is_outcome & ~calls.has_flag
+        if may_count.any():
+            may_count &= ~find_anonymous(rows["unit_id"])
+        for number, own in _rows_by_file(numbers):
+            own_records = Records._make(column[own] for column in records)
+            found[number].records.append(own_records)
+            for hour, event in _versioned_events(rows[own], own_records):
+                found[number].versioned[hour].add(event)
+            if may_count[own].any():
+                found[number].flagless_outcomes.update(rows["event"][own].filter(may_count[own]).unique().to_pylist())
+
+    def _read_rows(self, spec: TableSpec, file: LakeFile) -> Iterator[pa.RecordBatch]:
+        for rows in self.rows.read(spec, file) if isinstance(file, FileRef) else ():
+            yield from rows.to_batches()
 
     def _read_events(self, file: LakeFile, is_open: Booleans | None) -> Iterator[pa.RecordBatch]:
         if is_open is not None:
@@ -159,6 +193,20 @@ class FileReader:
         elif isinstance(file, FileRef) and has_events(file):
             for table in read_table_file(self.storage, file, EVENTS.columns):
                 yield from map(with_event_columns, table.to_batches())
+
+
+def group_small_files(files: Iterable[FileRef]) -> Iterator[list[FileRef]]:
+    """Divide files into groups to summarize together, in their order. A large file stays alone."""
+    group: list[FileRef] = []
+    rows = 0
+    for file in files:
+        if group and (len(group) == _FILES_PER_GROUP or rows + file.rows > _ROWS_PER_GROUP):
+            yield group
+            group, rows = [], 0
+        group.append(file)
+        rows += file.rows
+    if group:
+        yield group
 
 
 def sum_events(records: Records) -> Sums:
@@ -212,6 +260,22 @@ def with_only(snapshot: LakeSnapshot, names: Collection[str]) -> LakeSnapshot:
         files=[file for file in snapshot.files if file.name in names],
         segments=[(manifest, segment) for manifest, segment in snapshot.segments if segment.name in names],
     )
+
+
+def _combine_files(files: Iterable[Iterable[pa.RecordBatch]]) -> Iterator[tuple[pa.Table, Integers]]:
+    """Combine the small batches of several files. Yield rows with the position of each row's file, which ascends."""
+    numbered = (
+        rows.append_column(_FILE_NUMBER, pa.array(np.full(len(rows), number)))
+        for number, batches in enumerate(files)
+        for rows in batches
+    )
+    for rows in combine_batches(numbered):
+        yield pa.table(rows.drop_columns(_FILE_NUMBER)), rows[_FILE_NUMBER].to_numpy()
+
+
+def _rows_by_file(numbers: Integers) -> Iterator[tuple[int, slice]]:
+    for start, end in pairwise([*np.flatnonzero(is_run_start(numbers)).tolist(), len(numbers)]):
+        yield int(numbers[start]), slice(start, end)
 
 
 def _versioned_events(rows: pa.Table, records: Records) -> Iterator[tuple[int, VersionedEvent]]:

@@ -1,14 +1,15 @@
 """Keeps the summaries and links of one *shard*: files that share no subject with other files, such as a partition's."""
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Final
 
 import msgspec
 import numpy as np
+import pyarrow as pa
 from msgspec import structs
 
 from contracts.durations import HOUR, Instant
@@ -21,6 +22,7 @@ from export.index.file_summaries import (
     Part,
     Sums,
     add_up,
+    group_small_files,
     has_events,
     possible_hours,
     sum_events,
@@ -101,11 +103,11 @@ class ShardUpdate:
                 del summaries[name]
 
         unread = [file for file, hours in self._unread() if hours.stop > since_day * HOURS_PER_DAY]
-        due = [file for file in unread if isinstance(file, FileRef)]
+        due = [*group_small_files(file for file in unread if isinstance(file, FileRef))]
         stored_rows = 0
-        for file in report_each(due, len(due), self.progress, "Reading the lake's new files"):
-            with self._noting_damage(file.name):
-                summaries[file.name], records = self.reader.summarize(file, None)
+        for group in report_each(due, len(due), self.progress, "Reading the lake's new files"):
+            for file, summary, records in self._summarize_files(group):
+                summaries[file.name] = summary
                 stored_rows += len(records.hour)
                 is_compared_soon = stored_rows <= RECORDS_PER_COMPARISON
                 self._keep(file, records, since_day if is_compared_soon else self._first_stored_day)
@@ -118,12 +120,19 @@ class ShardUpdate:
                 with self._noting_damage(segment.name):
                     summaries[segment.name] = structs.replace(self._summarize_segment(segment), basis=basis)
 
+    def _summarize_files(self, files: Sequence[FileRef]) -> list[tuple[FileRef, FileSummary, Records]]:
+        """Read some files together. If that fails, read each alone, and leave out the damaged files."""
+        name = files[0].name
+        with self._noting_damage(name) if len(files) == 1 else suppress(OSError, pa.ArrowException, DamagedFile):
+            return [(file, *result) for file, result in zip(files, self.reader.summarize(files), strict=True)]
+        return [result for file in files for result in self._summarize_files([file])] if len(files) > 1 else []
+
     def _summarize_segment(self, segment: SegmentRef) -> FileSummary:
         is_open = self._find_open(segment)
         summary = self.shard.files.get(segment.name)
         if summary and (records := self.store.narrow(segment.name, is_open)):
             return structs.replace(summary, packed_sums=sum_events(records).tobytes(), days=records.days)
-        summary, records = self.reader.summarize(segment, is_open)
+        [(summary, records)] = self.reader.summarize([segment], is_open)
         self._keep(segment, records, self._first_stored_day)
         return summary
 

@@ -18,7 +18,6 @@ from contracts.errors import EvidenceError
 from contracts.events import UNASSIGNED_EVENT
 from contracts.flags import ROUTE_COLUMNS
 from contracts.metrics.request_fields import ABANDONED_FIELD
-from contracts.times import format_time
 from contracts.wire.markers import VERSION_MARKER
 from export.rows.call_rows import TEXTS
 from export.rows.calls import CallPiece, Outcomes
@@ -56,38 +55,38 @@ _UNASSIGNED: Final = 0
 """The variation of a request without one."""
 
 
-class UnreadableHour(EvidenceError):
+class UnreadableFile(EvidenceError):
     """A file of `events_once` is damaged, although its size and its digest are right."""
 
-    def __init__(self, hour: int) -> None:
-        super().__init__(f"cannot read the file of events_once for {format_time(hour * HOUR)}; delete it")
-        self.hour = hour
+    def __init__(self, key: str) -> None:
+        super().__init__(f"cannot read the file {key} of events_once; delete it")
+        self.key = key
 
 
 @dataclass(frozen=True)
 class CallReader:
-    """`read_hour` returns the content of an hour's file of `events_once`, or None."""
+    """`read_file` returns the content of a file of `events_once`, given its key."""
 
-    read_hour: Callable[[int], bytes | None]
+    read_file: Callable[[str], bytes]
     rules: Mapping[str, RequestRules]
     find_overused: Callable[[CallRecords], tuple[Booleans, Booleans]] | None = None
     """Says which events' `request_key`, and which events' `named_request`, is in too many hours to link them."""
 
-    def read(self, hours: Collection[int], context: Collection[int], records: int, scratch: Path) -> Shares[CallPiece]:
-        """Read the calls of some hours, which have this many records, and divide them by their units.
+    def read(self, keys: Collection[str], context: Collection[str], records: int, scratch: Path) -> Shares[CallPiece]:
+        """Read the calls of some files, which have this many records, and divide them by their units.
 
-        Units with a call in these hours also get their calls of the hours in `context`. Raises UnreadableHour.
+        Units with a call in these files also get their calls of the files in `context`. Raises UnreadableFile.
         """
         shares = Shares[CallPiece](scratch / "calls", CallPiece.share, records)
-        for piece in self._read_pieces(hours, sorted({*context} - {*hours})):
+        for piece in self._read_pieces(sorted(keys), sorted({*context} - {*keys})):
             shares.add(piece, len(piece.attempts) + len(piece.outcomes), piece.reports["listed_calls"])
         return shares
 
-    def _read_pieces(self, hours: Collection[int], others: Sequence[int]) -> Iterator[CallPiece]:
-        aliases = self._find_aliases([*hours, *others])
+    def _read_pieces(self, keys: Sequence[str], others: Sequence[str]) -> Iterator[CallPiece]:
+        aliases = self._find_aliases([*keys, *others])
         convert = partial(self._convert, aliases)
         units = [np.empty(0, np.int64)]
-        for piece in map(convert, self._read_hours(hours, _READ)):
+        for piece in map(convert, self._read_files(keys, _READ)):
             units += [piece.attempts.unit, piece.outcomes.unit]
             yield piece
 
@@ -95,30 +94,25 @@ class CallReader:
         if not len(active):
             return
         active = np.union1d(active, aliases.anonymous[np.isin(aliases.named, active)])
-        yield from map(convert, self._read_hours(others, _READ, active))
+        yield from map(convert, self._read_files(others, _READ, active))
 
-    def _find_aliases(self, hours: Iterable[int]) -> UnitAliases:
+    def _find_aliases(self, keys: Iterable[str]) -> UnitAliases:
         flagless = self.rules[NO_FLAG]
         may_have_any = flagless.has_bills and UNASSIGNED_EVENT in flagless.sources
         columns = ["flag_key", "event", "unit_id", "user_request_id"]
-        return UnitAliases.of(self._read_hours(hours if may_have_any else (), columns), flagless.sources)
+        return UnitAliases.of(self._read_files(keys if may_have_any else (), columns), flagless.sources)
 
-    def _read_hours(
-        self, hours: Iterable[int], columns: list[str], units: Integers | None = None
-    ) -> Iterator[pa.Table]:
-        """Like `_read_rows`, but combine small hours, since converting a table takes milliseconds at any size."""
-        pieces = (rows for hour in hours for rows in self._read_rows(hour, columns, units))
+    def _read_files(self, keys: Iterable[str], columns: list[str], units: Integers | None = None) -> Iterator[pa.Table]:
+        """Like `_read_rows`, but combine small files, since converting a table takes milliseconds at any size."""
+        pieces = (rows for key in keys for rows in self._read_rows(key, columns, units))
         for _, of_one_schema in groupby(pieces, attrgetter("schema")):
             for rows in coalesce_tables(of_one_schema, ROW_GROUP_ROWS, _MAX_COMBINED_BYTES):
                 yield rows.combine_chunks()
 
-    def _read_rows(self, hour: int, columns: list[str], units: Integers | None = None) -> Iterator[pa.Table]:
-        """Yield an hour's events, a row group at a time; only those of some sorted `units`, if given."""
+    def _read_rows(self, key: str, columns: list[str], units: Integers | None = None) -> Iterator[pa.Table]:
+        """Yield a file's events, a row group at a time; only those of some sorted `units`, if given."""
         try:
-            content = self.read_hour(hour)
-            if not content:
-                return
-            file = pq.ParquetFile(pa.BufferReader(content), read_dictionary=_REPEATED)
+            file = pq.ParquetFile(pa.BufferReader(self.read_file(key)), read_dictionary=_REPEATED)
             for group in range(file.num_row_groups):
                 is_kept = np.ones(file.metadata.row_group(group).num_rows, bool)
                 if units is not None:
@@ -130,7 +124,7 @@ class CallReader:
                         rows = rows.append_column(name, pa.nulls(len(rows), EVENTS.columns[name]))
                     yield rows if is_kept.all() else rows.filter(is_kept)
         except (OSError, pa.ArrowInvalid) as error:
-            raise UnreadableHour(hour) from error
+            raise UnreadableFile(key) from error
 
     def _convert(self, aliases: UnitAliases, rows: pa.Table) -> CallPiece:
         """Return the attempts and call outcomes among some events. A request without a variation is both."""

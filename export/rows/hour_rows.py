@@ -1,11 +1,11 @@
-"""Reads the rows of some hours together, and hands them out hour by hour.
+"""Reads the rows of some hours together, and hands them out file by file.
 
 The rows wait in a temporary file. `ORDER BY` would do the same, but DuckDB's sort of a million events needs over 400 MB
 even when it spills.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
@@ -19,7 +19,7 @@ from export.rows.file_rows import FileRows, hours_of_rows
 from export.rows.gap_rows import gap_rows
 from export.specs import EVENTS, FACTS, PROBLEMS, TableSpec
 from sinks.committing.manifest import merge_ranges
-from sinks.formats.arrays import is_run_start
+from sinks.formats.arrays import is_run_start, number_distinct
 from sinks.formats.parquet import ROW_GROUP_ROWS
 from sinks.query_streams import stream_batches
 from sinks.sql_text import quote_identifier
@@ -34,26 +34,32 @@ from unit_metrics.tasks.progress import no_progress
 from unit_metrics.tasks.reader import LakePart
 from unit_metrics.views.surplus_copies import create_surplus_copies
 
+_NO_FILE: Final = -1
 _BATCH_ROWS: Final = ROW_GROUP_ROWS // 4
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 
 
 @contextmanager
-def divide_by_hour(
-    spec: TableSpec, batches: Iterable[pa.RecordBatch], scratch: Path
+def divide_by_file(
+    spec: TableSpec, batches: Iterable[pa.RecordBatch], files: Sequence[Iterable[int]], scratch: Path
 ) -> Iterator[Callable[[int], Iterator[pa.Table]]]:
-    """Yield a function that returns a table's rows of one hour, in pieces."""
-    pieces_of_hour = defaultdict[int, list[int]](list)
+    """Yield a function that returns a table's rows of one file, in pieces, given its position in `files`.
+
+    `files` has the hours of each file. The rows of other hours are dropped.
+    """
+    file_of_hour = {hour: number for number, hours in enumerate(files) for hour in hours}
+    pieces_of_file = defaultdict[int, list[int]](list)
     path = str(scratch / "hours.arrow")
     with translate_temporary_file_errors(), pa.ipc.new_file(path, spec.schema, options=_COMPRESSED) as writer:
-        pieces = (piece for batch in combine_batches(batches) for piece in _split_by_hour(batch.cast(spec.schema)))
-        for number, (hour, rows) in enumerate(pieces):
+        typed = (batch.cast(spec.schema) for batch in combine_batches(batches))
+        pieces = (piece for batch in typed for piece in _split_by_file(batch, file_of_hour))
+        for number, (position, rows) in enumerate(pieces):
             writer.write_batch(rows)
-            pieces_of_hour[hour].append(number)
+            pieces_of_file[position].append(number)
 
     with pa.OSFile(path) as file:
         stored = pa.ipc.open_file(file, options=pa.ipc.IpcReadOptions(use_threads=False))
-        yield lambda hour: (pa.table(stored.get_batch(number)) for number in pieces_of_hour[hour])
+        yield lambda position: (pa.table(stored.get_batch(number)) for number in pieces_of_file[position])
 
 
 def read_events(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch]:
@@ -102,8 +108,10 @@ def _is_in_hours(column: str, hours: Iterable[int]) -> str:
     return f"{is_in_span(spans[0][0], spans[-1][1])} AND ({' OR '.join(is_in_span(*span) for span in spans)})"
 
 
-def _split_by_hour(batch: pa.RecordBatch) -> Iterator[tuple[int, pa.RecordBatch]]:
-    hours = hours_of_rows(batch)
-    order = np.argsort(hours, kind="stable")
-    for rows in np.split(order, np.flatnonzero(is_run_start(hours[order])))[1:]:
-        yield int(hours[rows[0]]), batch.take(rows)
+def _split_by_file(batch: pa.RecordBatch, file_of_hour: Mapping[int, int]) -> Iterator[tuple[int, pa.RecordBatch]]:
+    hours, hour_of_row = number_distinct(hours_of_rows(batch))
+    files = np.array([file_of_hour.get(hour, _NO_FILE) for hour in hours.tolist()], np.int64)[hour_of_row]
+    order = np.argsort(files, kind="stable")
+    for rows in np.split(order, np.flatnonzero(is_run_start(files[order])))[1:]:
+        if files[rows[0]] != _NO_FILE:
+            yield int(files[rows[0]]), batch.take(rows)

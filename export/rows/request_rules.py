@@ -150,24 +150,26 @@ class CallRecords:
         numbers = (DictionaryColumn.encode(pa.array(column)) for column in (marks, self.reports))
         return version.zip_with(variation, self.events.names, *numbers)
 
-    def traits_by_day(self) -> Iterator[tuple[int, Trait]]:
-        """Yield the distinct traits of the calls, each with a day since 1970 on which it occurs."""
+    def traits_by_day(self, files: DictionaryColumn) -> Iterator[tuple[int, int, Trait]]:
+        """Yield the distinct traits of the calls, each after a file and a day since 1970 in which it occurs."""
         days = DictionaryColumn.encode(pa.array(to_microseconds(self.events.rows["event_time"]) // DAY))
-        dated = self.traits().zip_with(days)
+        dated = self.traits().zip_with(files, days)
         for code in np.unique(dated.codes[self.is_call]).tolist():
-            *fields, day = dated.values[code]
-            yield day, Trait(*fields)
+            *fields, file, day = dated.values[code]
+            yield file, day, Trait(*fields)
 
-    def first_answers(self) -> Iterator[FirstAnswer]:
+    def first_answers(self, files: DictionaryColumn) -> Iterator[tuple[int, FirstAnswer]]:
+        """Yield the first answers in each file, given the file of each event."""
         rows = self.events.rows
         version, variation = (DictionaryColumn.encode(rows[name]) for name in ("contract_version", "variation"))
-        routes = version.zip_with(variation, *encode_models(rows))
+        routes = version.zip_with(variation, *encode_models(rows), files)
         is_answer = is_set(rows["model_route"].is_valid()) & ~CallMark.INCIDENT.is_in(self._marks)
         times = min_by_group(
             to_microseconds(rows["event_time"])[is_answer], routes.codes[is_answer], len(routes.values)
         )
         for code in np.flatnonzero(times < NEVER).tolist():
-            yield FirstAnswer._make([*routes.values[code], int(times[code])])
+            *route, file = routes.values[code]
+            yield file, FirstAnswer._make([*route, int(times[code])])
 
 
 @dataclass(frozen=True)

@@ -207,7 +207,8 @@ def read_table_file(
     metadata = pq.read_metadata(path)
     leaves = {metadata.schema.column(number).path for number in range(metadata.num_columns)}
     source = pq.ParquetFile(path, metadata=metadata, read_dictionary=[*leaves.intersection(coded)])
-    present = [name for name in wanted if name in source.schema_arrow.names]
+    stored = {*source.schema_arrow.names}
+    present = [name for name in wanted if name in stored]
     for group in range(source.num_row_groups):
         rows = source.read_row_group(group, present, use_threads=False)
         for name in set(wanted) - set(present):
