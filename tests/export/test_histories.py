@@ -213,7 +213,9 @@ def spans_days(play):
     return days > shards.NEAR_DAYS
 
 
-@pytest.mark.parametrize("has_time", [True, False], ids=["with time", "without time"])
+@pytest.mark.parametrize(
+    ("has_time", "large_day"), [(True, 0), (False, 0), (False, 60)], ids=["with time", "without time", "both layouts"]
+)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_daily_tables_equal_the_views_at_both_speeds(tmp_path, seed, has_time, monkeypatch):
     """Rounds and sweeps take turns, with restarts and deleted caches. In a young lake, a round suffices."""

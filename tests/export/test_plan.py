@@ -4,7 +4,8 @@ import numpy as np
 import pytest
 
 from export.hours.backlog import RECORDS_PER_QUERY, Backlog, queue_hours
-from export.hours.hour_plan import digests_of, hours_to_read, is_current
+from export.hours.file_plan import is_current
+from export.hours.hour_plan import digests_of, hours_to_read
 from export.hours.known_hours import KnownHours
 from export.hours.tables import HOURLY_TABLES
 from export.index.file_summaries import SUM, Part
