@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from contracts.durations import DAY, HOUR, Instant
+from contracts.durations import DAY, HOUR, Duration, Instant
 from contracts.times import format_time
 from signals.backtest import backtest_rule, latest_contract, read_history, with_timeline
 from signals.concentration import locate_incident
@@ -73,6 +73,15 @@ def explain_signal(lake: str | Path, signal: Signal, shown: tuple[Instant, Insta
     return {"signal": signal.model_dump(mode="json", by_alias=True), "owner": contract.owner, **details}
 
 
+def curves_until(signal: Signal, through: Instant) -> Instant:
+    """Return when the curves of a signal end, if they are to show a time."""
+    return max(signal.time, min(through, signal.time + DAY)) + _WINDOWS_AFTER * _window_length(signal)
+
+
+def _window_length(signal: Signal) -> Duration:
+    return min(signal.evidence.until - signal.evidence.since, DAY)
+
+
 def _explain_rule(
     lake: str | Path, signal: Signal, detector: Detector[Any], shown: tuple[Instant, Instant]
 ) -> dict[str, Any]:
@@ -81,9 +90,9 @@ def _explain_rule(
     # The flag file's threshold or kind of rule may have changed since the signal.
     if bound is not None and detector.bound is not None:
         detector = detector.with_rule(**{detector.bound_field: bound})
-    length = min(signal.evidence.until - signal.evidence.since, DAY)
+    length = _window_length(signal)
     since = min(signal.time - _WINDOWS_BEFORE * length, first - _WINDOWS_AFTER * length)
-    until = max(signal.time, min(through, signal.time + DAY)) + _WINDOWS_AFTER * length
+    until = curves_until(signal, through)
     since = min(since, signal.evidence.since) - wait_of(signal)
     history = read_history(lake, [detector], detector.contract.version, since, until)
     history = replace(history, until=max(history.until, signal.time))

@@ -16,6 +16,7 @@ from aiohttp.typedefs import Handler
 
 from contracts.durations import MINUTE
 from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
+from contracts.times import MAX_TIME, to_datetime
 from operations.serve.content import render_unit
 from operations.serve.readouts import CachedReadout
 from operations.serve.site import SiteContent
@@ -36,7 +37,7 @@ from readout.show.web.site import (
     with_refresh,
 )
 from runtime.clock import Clock
-from signals.explanation import explain_incident
+from signals.explanation import curves_until, explain_incident
 from signals.incidents import find_by_prefix
 from sinks.pipeline_health import FlagGuard
 
@@ -45,6 +46,9 @@ _FIRST_READOUT_S: Final = 3.0
 
 _CHART_S: Final = 3.0
 """How long an incident's page waits for its chart. The page's advice is more urgent, and needs no query."""
+
+_COMPLETE_CHART_S: Final = 300.0
+"""How often a chart is drawn once the lake has all its time. Only late events can change it."""
 
 _PENDING_S: Final = 5.0
 _SECTIONS: Final = frozenset({"pipeline", "signals", "dead-letters", "docs"})
@@ -203,10 +207,13 @@ class SiteRoutes:
             through = self._site.health().complete_through  # first, since the lake goes on during the queries
             return through, explain_incident(self._site.settings.lake, incident, signal, changed_at)
 
+        last_time = to_datetime(max(incident.ended or MAX_TIME, curves_until(signal, changed_at)))
+        is_complete = catalog.complete_through is not None and catalog.complete_through >= last_time
         # A cache entry keeps its arguments.
-        key = ("signal", signal.id, len(incident.signals), incident.ended, changed_at)
+        key = ("signal", signal.id, len(incident.signals), incident.ended, changed_at, is_complete)
+        chart = self._site.detail_with_units(key, explain, _COMPLETE_CHART_S if is_complete else None)
         try:
-            (through, details), entry = await asyncio.wait_for(self._site.detail_with_units(key, explain), _CHART_S)
+            (through, details), entry = await asyncio.wait_for(chart, _CHART_S)
         except TimeoutError:
             return self._live_html(render_page("The chart is being computed."), self._site.catalog.age, _PENDING_S)
         except EvidenceError as error:

@@ -193,10 +193,12 @@ class SiteContent:
         self._is_warm = True
         return entries
 
-    async def detail[T](self, key: Hashable, compute: Callable[[], T]) -> tuple[T, CachedResult[Any]]:
+    async def detail[T](
+        self, key: Hashable, compute: Callable[[], T], fresh_s: float | None = None
+    ) -> tuple[T, CachedResult[Any]]:
         """Return the content of a page that is computed on request, and its cache entry."""
         entry = self._details.setdefault(key, CachedResult(compute, self._storage))
-        return await entry.get(self._threads["details"], self.fresh_s), entry
+        return await entry.get(self._threads["details"], fresh_s or self.fresh_s), entry
 
     async def dead_letters(self) -> tuple[OpenDeadLetters, CachedResult[Any]]:
         """Return the open dead letters of all flags for their own page, and their cache entry.
@@ -255,11 +257,13 @@ class SiteContent:
         local = await self._check(("flag file", flag_key), compare, _RETRY_S)
         return local.newer.file if local and local.newer else None
 
-    async def detail_with_units[T](self, key: Hashable, compute: Callable[[], T]) -> tuple[T, CachedResult[Any]]:
+    async def detail_with_units[T](
+        self, key: Hashable, compute: Callable[[], T], fresh_s: float | None = None
+    ) -> tuple[T, CachedResult[Any]]:
         """Like `detail`, for content that names units. It is computed anew once a deletion has begun or ended."""
         folders = (Folder.FORGOTTEN, Folder.FORGETTING)
         deletions = await self._check("deletions", lambda: [len(self._storage.list(name)) for name in folders], 0)
-        return await self.detail((key, *(deletions or ())), compute)
+        return await self.detail((key, *(deletions or ())), compute, fresh_s)
 
     async def _check[T](self, key: Hashable, read: Callable[[], T], fresh_s: float) -> T | None:
         """Return the result of a quick read; None if there is none yet. Waits up to a second for a newer result."""
