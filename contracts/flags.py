@@ -20,7 +20,6 @@ from contracts.durations import DAY, HOUR, Duration, Instant
 from contracts.errors import ContractError
 from contracts.flag_files.exclusions import AttributeValue, Exclusion, read_exclusions
 from contracts.flag_files.fields import (
-    DEFAULT_CALL_EVENT,
     Assignment,
     BillMeaning,
     EventSubject,
@@ -29,13 +28,13 @@ from contracts.flag_files.fields import (
     FlagFile,
     GateScore,
     Goal,
-    GrossHarmRule,
     MetricDefinition,
     MetricKind,
     RatioDefinition,
     RollbackRule,
     State,
     VariationRoute,
+    call_event_of,
 )
 from contracts.flag_files.model_names import model_name_pattern
 from contracts.flag_files.reader import read_flag_file
@@ -183,7 +182,7 @@ class Metric:
 
     name: str
     event: str
-    """The event of the outcomes, or the name of the guardrail; empty for a table."""
+    """The first of `events`, by which messages and imports name them."""
     field: str | None  # or the column of a table; None only for the aggregates count and happened
     kind: MetricKind
     aggregate: Aggregate
@@ -244,6 +243,20 @@ class Metric:
     """The flag file's `cuped`: 0 for false, and None without that field."""
     cap: Cap | None = dataclasses.field(default=None, repr=False, compare=False)
     """The highest value of a unit in readouts. Facts and rollback rules ignore it."""
+    further_events: tuple[str, ...] = dataclasses.field(default=(), repr=False)
+
+    @property
+    def events(self) -> tuple[str, ...]:
+        """The names of the outcomes that the metric reads, or that of its guardrail. A table has the empty name."""
+        return self.event, *self.further_events
+
+    @property
+    def kinds_and_events(self) -> frozenset[tuple[str, str]]:
+        """`events`, each with the kind that the metric reads."""
+        return frozenset((self.reads, name) for name in self.events)
+
+    def reads_any(self, kinds_and_events: Iterable[tuple[str, str]]) -> bool:
+        return not self.kinds_and_events.isdisjoint(kinds_and_events)
 
     def read(self, values: Mapping[str, float]) -> float | None:
         """Return the metric's field among an event's values, or else its default; 1 if the metric has no field."""
@@ -442,7 +455,7 @@ class Contract:
     @property
     def call_event(self) -> str:
         """The name of the outcome with each call's latency, cost and faults."""
-        return _call_event_of(self.flag, self.rollback_rules)
+        return call_event_of(self.flag, self.rollback_rules)
 
     @property
     def named_fields(self) -> frozenset[str]:
@@ -461,7 +474,7 @@ class Contract:
 
     def counting_window(self, kind: str, name: str) -> Duration:
         """Return how long after an exposure any metric counts an outcome or guardrail of this name; or 0."""
-        metrics = (metric for metric in self.plain_metrics if (metric.reads, metric.event) == (kind, name))
+        metrics = (metric for metric in self.plain_metrics if (kind, name) in metric.kinds_and_events)
         return max((metric.window_us for metric in metrics), default=0)
 
     def metric(self, name: str) -> Metric | RatioMetric:
@@ -703,13 +716,8 @@ def margin_problem(metric: Metric | RatioMetric) -> str | None:
     return metric.margin.problem_for_share(metric.goal) if metric.margin and is_share(metric) else None
 
 
-def _call_event_of(flag: Flag, rules: Mapping[str, RollbackRule]) -> str:
-    of_rules = (rule.event for rule in rules.values() if isinstance(rule, GrossHarmRule))
-    return flag.call_event or next(of_rules, DEFAULT_CALL_EVENT)
-
-
 def _build_metrics(experiment: Experiment, flag: Flag) -> tuple[Metric | RatioMetric, ...]:
-    call_event = _call_event_of(flag, experiment.rollback_when)
+    call_event = call_event_of(flag, experiment.rollback_when)
     roles: dict[str | None, Role] = dict.fromkeys(experiment.guardrail_metrics, "guardrail")
     roles[experiment.primary_metric] = "primary"
     definitions = [(name, definition, roles.get(name, "other")) for name, definition in experiment.metrics.items()]
@@ -750,13 +758,15 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
     conditions = tuple(Condition.of(field, values) for field, values in sorted(definition.where.items()))
     presumes_zero = _presumes_zero(definition, conditions)
     missing = definition.missing if aggregate_traits(aggregate).reads_values and not presumes_zero else 0.0
-    reads_calls = definition.event == call_event and definition.unit is None
+    event, *further_events = definition.events or [definition.guardrail or ""]
+    reads_calls = call_event in definition.events and definition.unit is None
     default_history = 0 if reads == "table" else DEFAULT_HISTORY  # a table's earlier rows may contain the test
     history_us = default_history if definition.cuped is None else definition.cuped
 
     return Metric(
         name=name,
-        event=definition.guardrail or definition.event or "",
+        event=event,
+        further_events=tuple(further_events),
         field=fields[reads],
         kind=definition.kind,
         aggregate=aggregate,

@@ -5,7 +5,7 @@ several fields are in `contracts.flag_files.reader`.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import date
 from typing import Annotated, Final, Literal
@@ -217,12 +217,19 @@ class TableColumns(_Block):
     )
 
 
+EventNames = Annotated[
+    Annotated[Name, Tag("[name]")] | Annotated[tuple[Name, ...], Field(min_length=1), Tag("[names]")],
+    Discriminator(lambda names: "[names]" if isinstance(names, list | tuple) else "[name]"),
+]
+
+
 class MetricDefinition(_Block):
     """How the events of one unit become one number."""
 
-    event: Name | None = Field(
+    event: EventNames | None = Field(
         None,
-        description="The `event` of the outcomes that the metric reads. Required without `guardrail` and `table`.",
+        description="The `event` of the outcomes that the metric reads, or a list of names, such as `[purchase, order]` "
+        "after a rename. Required without `guardrail` and `table`.",
     )
     guardrail: Name | None = Field(
         None, description="In place of `event`: the guardrail whose events the metric reads, such as `unsafe_answer`."
@@ -309,6 +316,11 @@ class MetricDefinition(_Block):
         description="Unit of measurement in readouts, such as `ms` or `EUR`. The default is the end of the field's "
         "name, as in `latencyMs` or `cost_usd`; `estimatedCost` is in US dollars.",
     )
+
+    @property
+    def events(self) -> list[str]:
+        """The distinct names in `event`."""
+        return [self.event] if isinstance(self.event, str) else [*dict.fromkeys(self.event or ())]
 
 
 class RatioDefinition(_Block):
@@ -568,3 +580,9 @@ FIELD_NAMES: Final = frozenset(str(field.alias) for field in _FIELDS)
 
 FREE_TEXT_FIELDS: Final = frozenset(str(field.alias) for field in _FIELDS if field.annotation == Text | None)
 """The fields that hold prose for people, such as descriptions."""
+
+
+def call_event_of(flag: Flag, rules: Mapping[str, RollbackRule]) -> str:
+    """Return the name of the outcome with each call's latency, cost and faults."""
+    of_rules = (rule.event for rule in rules.values() if isinstance(rule, GrossHarmRule))
+    return flag.call_event or next(of_rules, DEFAULT_CALL_EVENT)

@@ -34,6 +34,7 @@ from contracts.flag_files.fields import (
     TableColumns,
     TelemetryRule,
     VariationRoute,
+    call_event_of,
     watched_metric,
 )
 from contracts.flag_files.misplaced_fields import describe_misplaced_field, describe_unknown_field
@@ -267,6 +268,7 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
         else:
             yield from _check_metric(metric, path, experiment.attributes)
             yield from _check_cap(name, metric, experiment)
+            yield from _check_event_names(metric, (*path, "event"), call_event_of(flag, experiment.rollback_when))
     metrics = content["experiment"].get("metrics")  # may be of any type
     yield from _check_references(experiment, metrics if isinstance(metrics, dict) else ())
     yield from _rules_without_control(experiment, variations)
@@ -376,6 +378,14 @@ def _check_metric(
         yield (*path, "after"), "must be shorter than window, which is also measured from the first exposure"
     if attributes is not None and metric.unit not in {None, *attributes}:  # facts would not keep it
         yield (*path, "unit"), f"{metric.unit!r} is not in experiment.attributes; add it there"
+
+
+def _check_event_names(metric: MetricDefinition, path: FieldPath, call_event: str) -> Iterator[FieldProblem]:
+    if len(metric.events) > 1 and call_event in metric.events:
+        yield (
+            path,
+            f"cannot list other names beside {call_event}, since a flag has one call outcome; see flag.callEvent",
+        )
 
 
 def _check_default(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:

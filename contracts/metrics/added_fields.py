@@ -46,4 +46,6 @@ def find_added_fields(metric: Metric, versions: Collection[Contract]) -> Iterato
 
 
 def _reads_field(version: Contract, metric: Metric) -> bool:
-    return any((other.event, other.field) == (metric.event, metric.field) for other in version.outcome_metrics)
+    return any(
+        other.field == metric.field and other.reads_any(metric.kinds_and_events) for other in version.outcome_metrics
+    )

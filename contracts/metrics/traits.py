@@ -49,7 +49,7 @@ def describes_visits(metric: Metric | RatioMetric) -> bool:
     Such a metric means the same on a unit's tenth day as on its first. So does a ratio of two sums of one event.
     """
     if isinstance(metric, RatioMetric):
-        sources = {(part.reads, part.event, part.table) for part in metric.parts}
+        sources = {(part.kinds_and_events, part.table) for part in metric.parts}
         return len(sources) == 1 and all(part.aggregate in {"sum", "count"} for part in metric.parts)
     return metric.missing is None and metric.aggregate not in {"sum", "count", "happened"}
 

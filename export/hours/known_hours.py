@@ -196,6 +196,6 @@ def _longest_window(contracts: Iterable[Contract], event: VersionedEvent) -> Dur
         readers = [contract for contract in contracts if contract.flag_key == event.flag_key]
     else:
         readers = [
-            contract for contract in contracts if any(metric.event == event.name for metric in contract.plain_metrics)
+            contract for contract in contracts if any(event.name in metric.events for metric in contract.plain_metrics)
         ]
     return max(map(longest_window_of, readers), default=None)

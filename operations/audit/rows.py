@@ -236,7 +236,7 @@ def fact_metrics(
 
 def _is_read_by(metric: Metric, outcome: AuditedEvent, age: Duration) -> bool:
     """Return whether a metric counts an outcome that happened `age` after the first exposure."""
-    if outcome.event != metric.event or age >= metric.window_us:
+    if outcome.event not in metric.events or age >= metric.window_us:
         return False
     if metric.after_us and age < metric.after_us:
         return False
@@ -294,5 +294,5 @@ def _is_dead_letter(event: AuditedEvent, reason: str, contract: Contract) -> boo
         return False
 
     longer_metrics = [metric for metric in contract.plain_metrics if metric.window_us > contract.window_us]
-    counted_later = {(metric.reads, metric.event) for metric in longer_metrics}
+    counted_later = {name for metric in longer_metrics for name in metric.kinds_and_events}
     return reason == "no_exposure" and (event.kind, event.guardrail or event.event) not in counted_later

@@ -79,7 +79,7 @@ class EventLog:
         name = event["guardrail"] or event["event"]
         subject = f"{event['flag_key'] or 'Without a flag'}: {kind} {name}"
         metrics = [metric for metric in self._metrics_of(event["flag_key"]) if metric.reads == kind]
-        readers = [metric for metric in metrics if metric.event == name]
+        readers = [metric for metric in metrics if name in metric.events]
         if not readers and name == UNASSIGNED_EVENT:
             return "Without a flag: requests, which only the exported tables count."
         if readers and UNASSIGNED_ATTRIBUTE in dict(event["attributes"] or ()):
@@ -88,7 +88,7 @@ class EventLog:
             if not readers:
                 return f"{subject}, which counts only if an exposure has its request ID."
         if not readers:
-            expected = dict.fromkeys(metric.event for metric in metrics)
+            expected = dict.fromkeys(event for metric in metrics for event in metric.events)
             return f"{subject}, read by no metric." + (f" Metrics read {join_names(expected)}." if expected else "")
 
         # A field counts as present if any such event has had it. A single event may lack it: a failed request, for

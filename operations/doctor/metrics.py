@@ -81,7 +81,7 @@ def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
 def _unpriced_variations(metric: Metric, flag: FlagSample) -> Iterator[FindingDetail]:
     """Yield each variation whose answers have no cost at all: not even an unreadable one, or under a similar name."""
     for variation in flag.contract.variations:
-        outcomes = [event for event in flag.outcomes if event.name == metric.event and event.variation == variation]
+        outcomes = [event for event in flag.outcomes if event.name in metric.events and event.variation == variation]
         requests = [request for request in flag.requests if request.last_attempt.variation == variation]
         unanswered = sum(not request.is_answered for request in requests)
         if min(len(outcomes), len(requests)) <= unanswered:
@@ -103,10 +103,12 @@ def _check_metric(metric: Metric, flag: FlagSample, delays: Mapping[str, int]) -
 
     problem = _check_flagless(metric, flag) or _check_conditions(metric, events, flag)
     # Events of other names stay, since one of them may be the metric's event under a misspelt name.
-    events = [event for event in events if event.name != metric.event or _meets_conditions(metric, event)]
+    events = [event for event in events if event.name not in metric.events or _meets_conditions(metric, event)]
     problem = problem or _check_ignored_field(metric, events) or _check_event_and_field(metric, events, flag)
     if not problem:
-        with_value = [event for event in events if event.name == metric.event and metric.read(event.values) is not None]
+        with_value = [
+            event for event in events if event.name in metric.events and metric.read(event.values) is not None
+        ]
         if not with_value:
             return _explain_no_values(metric, events, flag)
         problem = _check_values(metric, with_value, delays)
@@ -135,7 +137,7 @@ def _explain_no_values(metric: Metric, events: Sequence[SampledEvent], flag: Fla
 
 def _proves_missing_field(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> bool:
     """Return whether a field that none of these events has is really missing, and not just outside the sample."""
-    units = {event.unit for event in events if event.name == metric.event}
+    units = {event.unit for event in events if event.name in metric.events}
     return len(units) >= MIN_SILENT_UNITS or flag.proves_absence(metric)
 
 
@@ -152,9 +154,9 @@ def _events_for(metric: Metric, flag: FlagSample) -> list[SampledEvent]:
 
 def _check_flagless(metric: Metric, flag: FlagSample) -> str | None:
     """Return a problem if a metric has its own `unit`, such as a customer, but all its events name the flag."""
-    if metric.unit is None or any(event.name == metric.event for event in flag.without_flag(metric)):
+    if metric.unit is None or any(event.name in metric.events for event in flag.without_flag(metric)):
         return None
-    if not any(event.name == metric.event for event in flag.with_flag(metric)) or not flag.proves_absence(metric):
+    if not any(event.name in metric.events for event in flag.with_flag(metric)) or not flag.proves_absence(metric):
         return None
     return f"every {metric.event} names the flag, but a metric by {metric.unit} reads only events without a flag"
 
@@ -173,7 +175,7 @@ def _meets_conditions(metric: Metric, event: SampledEvent) -> bool:
 
 def _check_conditions(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """Return a problem if `where` names a field that no event has, or a value that events spell differently."""
-    metric_events = [event for event in events if event.name == metric.event]
+    metric_events = [event for event in events if event.name in metric.events]
     if len(metric_events) < MIN_FAULTY_RECORDS:
         return None
     for condition in _custom_conditions(metric):
@@ -205,7 +207,7 @@ def _is_only_true(field: str, events: Sequence[SampledEvent]) -> bool:
 
 def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     """Return why workers ignore the field of a metric, if they often do."""
-    metric_events = [event for event in events if event.name == metric.event]
+    metric_events = [event for event in events if event.name in metric.events]
     reasons = [odd.why for event in metric_events for odd in event.odd_fields if is_same_field(odd.name, metric.field)]
     share = SampleShare(len(reasons), len(metric_events))
     return f"{metric.field} is {reasons[0]} in {share.of('outcome')}" if share.is_substantial else None
@@ -213,14 +215,14 @@ def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str 
 
 def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """Return a problem if the metric's event or field is misspelt, or the field is missing from some events."""
-    metric_events = [event for event in events if event.name == metric.event]
+    metric_events = [event for event in events if event.name in metric.events]
     if not metric_events:
         return _check_event_name(metric, events, flag)
     if (field := metric.field) is None:
         return None
-    used_fields = {(other.event, other.field) for other in flag.contract.plain_metrics}
+    used_fields = {(event, other.field) for other in flag.contract.plain_metrics for event in other.events}
     lacking = [event for event in metric_events if find_number(event.values, field) is None]
-    unused_fields = {name for event in lacking for name in event.values if (metric.event, name) not in used_fields}
+    unused_fields = {name for event in lacking for name in event.values if (event.name, name) not in used_fields}
     if similar_name := closest_name(field, unused_fields):
         renamed = SampleShare(sum(similar_name in event.values for event in lacking), len(metric_events))
         if renamed.is_substantial:
@@ -234,14 +236,17 @@ def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag:
 def _check_event_name(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """For a metric whose event never occurs, return a problem if an event that no metric reads has a similar name."""
     read_by_any_flag = {
-        other_metric.event for other in flag.topics.flags for other_metric in other.contract.plain_metrics
+        name
+        for other in flag.topics.flags
+        for other_metric in other.contract.plain_metrics
+        for name in other_metric.events
     }
     unread_names = {event.name for event in events if event.flag}
     # An event without a flag may be meant for another flag's metric, or have pushed the right events out of the sample.
     followed = {event.unit for event in flag.followed_in(flag.topics.topic_of(metric))}
     proves_absence = flag.proves_absence(metric)
     unread_names |= {event.name for event in events if proves_absence or event.unit in followed} - read_by_any_flag
-    unread_names -= {other_metric.event for other_metric in flag.contract.plain_metrics}
+    unread_names -= {name for other_metric in flag.contract.plain_metrics for name in other_metric.events}
     similar_name = closest_name(metric.event, unread_names)
     if not similar_name:
         return None
@@ -290,7 +295,7 @@ def _check_omission(
     field = omissible_field(metric)
     if field is None or metric.default is not None or not may_ignore_zeros(metric):
         return None
-    events = [event for event in events if event.name == metric.event]
+    events = [event for event in events if event.name in metric.events]
     if metric.field:
         events = [event for event in events if _meets_conditions(metric, event)]
     present = [(event.unit, number) for event in events if (number := find_number(event.values, field)) is not None]

@@ -45,7 +45,9 @@ def shared_id(exposures: Sequence[SampledEvent]) -> str | None:
 
 def check_unit_events(sample: TopicsSample) -> Iterator[CheckResult]:
     """Name the outcomes without a flag that no metric reads. Guardrail events need no metric."""
-    read_by_metrics = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.contract.plain_metrics}
+    read_by_metrics = {
+        name for flag in sample.flags for metric in flag.contract.plain_metrics for name in metric.kinds_and_events
+    }
     sent_events = {(kind, event.name) for kind, events in sample.without_flag.items() for event in events}
     sent_events.discard(("outcome", HEARTBEAT_EVENT))
     if unread := sorted(name for kind, name in sent_events - read_by_metrics if kind == "outcome"):
@@ -59,14 +61,12 @@ def check_sources(flag: FlagSample) -> Iterator[CheckResult]:
     """
     # Metrics that read the same events are checked once.
     sources = {
-        (metric.reads, metric.event, metric.unit): metric
-        for metric in flag.contract.plain_metrics
-        if metric.table is None
+        (metric.kinds_and_events, metric.unit): metric for metric in flag.contract.plain_metrics if metric.table is None
     }
     if not flag.exposures:
         return
     for metric in sources.values():
-        if units := {event.unit for event in flag.without_flag(metric) if event.name == metric.event}:
+        if units := {event.unit for event in flag.without_flag(metric) if event.name in metric.events}:
             yield _check_source(flag, metric, units)
 
 

@@ -172,7 +172,9 @@ def _usable_variations(profile: FlagProfile) -> list[str]:
 
 def ask_about_new_events(contract: Contract, profile: FlagProfile) -> Iterator[ImportQuestion]:
     """Ask about the events with numbers that a starter's first import lacked, such as corrected rows."""
-    new_events = {event for event, _ in profile.fields} - {metric.event for metric in contract.plain_metrics}
+    new_events = {event for event, _ in profile.fields} - {
+        name for metric in contract.plain_metrics for name in metric.events
+    }
     if new_events:
         names = shorten(", ".join(map(cite, sorted(new_events))), MAX_MESSAGE_LENGTH)
         text = (

@@ -305,7 +305,7 @@ class TableImport:
 
     def _condition_fields(self, event: str) -> dict[str, str]:
         """Return the columns that the conditions of an outcome's metrics read, as its attributes."""
-        metrics = [metric for metric in self.contract.outcome_metrics if metric.event == event]
+        metrics = [metric for metric in self.contract.outcome_metrics if event in metric.events]
         named = {condition.field for metric in metrics for condition in metric.where}
         return {
             f"{ATTRIBUTE_PREFIX}{name}": f"a{index}"

@@ -277,7 +277,7 @@ def _unusable_values(event: MappedEvent, book: ContractBook) -> Iterator[str]:
         for metric in contract.all_metrics:
             if (
                 isinstance(metric, Metric)
-                and metric.event == event.name
+                and event.name in metric.events
                 and any(is_same_field(name, f"{UNREADABLE_PREFIX}{metric.field}") for name in event.fields)
             ):
                 yield (

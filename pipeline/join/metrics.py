@@ -224,7 +224,7 @@ class _Cells:
         return [
             _Reader(position, metric.window_us, metric.after_us, metric.where)
             for position, metric in enumerate(self._metrics_of[contract])
-            if metric.event == event and field_of(metric) == field
+            if event in metric.events and field_of(metric) == field
         ]
 
     def number(self, window: Integers, position: Integers) -> Integers:

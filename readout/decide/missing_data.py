@@ -407,7 +407,7 @@ class _CompletenessCheck:
         """Check the numerator and the denominator of a ratio separately."""
         # A unit without a numerator or denominator has no ratio either, which the check of the whole ratio finds.
         ignored_kinds = {"values", "outcomes", "responses"}
-        sources = {(part.reads, part.event, part.table) for part in self.metric.parts}
+        sources = {(part.kinds_and_events, part.table) for part in self.metric.parts}
         if len(sources) == 1:
             # Both parts read the same events, so their ratio does not depend on how many events there are.
             ignored_kinds |= {"reports", "calls", "rare_events"}

@@ -119,7 +119,7 @@ def _shows_no(reader: Metric | RatioMetric, pair: SamplePair, metric: Metric) ->
     If few units have the event, a purchase with `annual: false` looks like a task with `solved: false`. The flag file
     then decides: `any` asks whether something happened, and `all` is a check. Other aggregates need the primary metric.
     """
-    if metric.reads != "outcome" or metric.event != reader.parts[0].event:
+    if metric.reads != "outcome" or not metric.reads_any(reader.parts[0].kinds_and_events):
         return False
     if any(condition.needs_field and condition not in reader.parts[0].where for condition in metric.where):
         return False  # `where: {type: purchase}` may select only the events that are a yes

@@ -101,7 +101,7 @@ def _helper_metrics(contract: Contract) -> list[str]:
     """Return the metrics that decide nothing, serve a rollback rule, and measure the same as a deciding metric."""
 
     def subject(metric: Metric) -> tuple[object, ...]:
-        return metric.event, metric.field, metric.where, metric.quantile, metric.goal
+        return metric.kinds_and_events, metric.field, metric.where, metric.quantile, metric.goal
 
     rules = contract.rollback_rules.values()
     watched = {rule.metric for rule in rules if isinstance(rule, ComparisonRule | MetricRule | SegmentRule)}

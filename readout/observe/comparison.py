@@ -191,7 +191,7 @@ def _data_until(population: ExperimentPopulation, entered: TimeSpan) -> Instant:
 
     ends = [last_entry]
     for metric in experiment.contract.plain_metrics:
-        events = experiment.survey.events.get((metric.reads, metric.event))
+        events = experiment.survey.events_of(metric)
         newest = int(events.times.high) if events else population.horizon.by_table.get(metric.name, 0)
         later_visits_end = min(last_entry + metric.window_us, phase_end)
         window_end = max(last_entry + metric.window.minimum, later_visits_end)

@@ -43,7 +43,7 @@ class SecondSampler:
 
 def _may_have_outside_events(sampler: MetricSampler, metric: Metric) -> bool:
     """Return whether a metric has events without a flag, and the flag file does not say what they are about."""
-    return metric.about is None and (metric.reads, metric.event) in sampler.cohort.horizon.flagless_events
+    return metric.about is None and metric.reads_any(sampler.cohort.horizon.flagless_events)
 
 
 def _sample_with_zeros(sampler: MetricSampler, metric: Metric | RatioMetric) -> Iterator[SamplePair]:

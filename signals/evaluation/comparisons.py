@@ -204,13 +204,14 @@ class ComparisonEvaluator:
         weighted = [part.name for part in parts if part.shares_unit_weight]  # not in its repr either
         bills = [part.bills for part in parts if part.bills]  # nor is this
         subjects = [(part.name, part.about) for part in parts if part.about]  # nor this
+        events = [(part.name, *part.further_events) for part in parts if part.further_events]  # nor these
         for candidate in detector.candidates:
             routes = [contract.variations[name] for name in (str(contract.control), candidate)]
             record = _Record(
                 routes=json.dumps(
                     [(route.model_route, route.prompt_version, route.retrieval_profile) for route in routes]
                 ),
-                question=repr((*parts, detector.rule.worse_by, *defaults, *weighted, *bills, *subjects)),
+                question=repr((*parts, detector.rule.worse_by, *defaults, *weighted, *bills, *subjects, *events)),
                 state=SavedState(0),
                 version=contract.version,
             )

@@ -192,7 +192,9 @@ def _observe_readings(contract: Contract, metric: Metric | RatioMetric, events: 
             continue  # this part reads another source
 
         name_column = "guardrail" if part.reads == "guardrail" else "event"
-        is_read = _equals(events["kind"], part.reads) & _equals(events[name_column], part.event)
+        is_read = _equals(events["kind"], part.reads) & DictionaryColumn.encode(events[name_column]).where(
+            part.events.__contains__
+        )
         if is_read.any():
             part_events = events if is_read.all() else events.filter(pa.array(is_read))
             readings.append(_observe_part(contract, part, part_events, label=index))

@@ -115,7 +115,7 @@ class DataHorizon:
         """Return the earliest entry time for which retention has kept a metric's events, or facts with its value."""
         if metric.table:
             return self.events_since if metric.table.traces_of else 0
-        if metric.per_call or metric.unit or (metric.reads, metric.event) in self.flagless_events:
+        if metric.per_call or metric.unit or metric.reads_any(self.flagless_events):
             return self.events_since
 
         ends_of_versions_without_metric = [
@@ -158,7 +158,7 @@ def _rows_by_day(metric: Metric, experiment: FlagExperiment, tables: Mapping[str
     """Return how many rows a metric's source has on each day since 1970. Guardrails are too rare to be counted."""
     if metric.table:
         return tables[metric.name].by_day
-    events = experiment.survey.events.get((metric.reads, metric.event))
+    events = experiment.survey.events_of(metric)
     return events.by_day if events and metric.reads == "outcome" else {}
 
 

@@ -190,7 +190,7 @@ def _faults_with_metric(contract: Contract) -> int:
     """Return the bits of the faults that a primary or guardrail metric reads, and so judges by its own margin."""
     call_outcomes = outcome_preferences(contract, contract.call_event)
     parts = (part for metric in contract.all_metrics if metric.role != "other" for part in metric.parts)
-    fields = {call_field(part.field) for part in parts if part.event in call_outcomes and not part.where}
+    fields = {call_field(part.field) for part in parts if call_outcomes.keys() & part.events and not part.where}
     return sum(bit for fault, bit in ANSWER_FAULTS.items() if fault in fields)
 
 

@@ -9,7 +9,7 @@ forms AS (
         {{ number }} IS NOT NULL OR nullif(source.value_of(attributes, {{ field | literal }}), '') IS NOT NULL AS has_field,
         has_field AND {{ meets_condition }} AS is_answer
     FROM all_events
-    WHERE kind = '{{ metric.reads }}' AND coalesce(guardrail, event) = {{ metric.event | literal }}
+    WHERE kind = '{{ metric.reads }}' AND coalesce(guardrail, event) IN {{ metric.events | texts }}
 )
 SELECT max(time), count(*), count(*) FILTER (has_field), count(*) FILTER (is_answer)
 FROM forms

@@ -14,6 +14,6 @@ forms AS (
     SELECT is_earlier, keeps_attribute, {{ number }} IS NOT NULL AS is_number,
         source.value_of(attributes, {{ field.condition.field | literal }}) IS NOT NULL AS is_text
     FROM all_events
-    WHERE kind = '{{ metric.reads }}' AND coalesce(guardrail, event) = {{ metric.event | literal }}
+    WHERE kind = '{{ metric.reads }}' AND coalesce(guardrail, event) IN {{ metric.events | texts }}
         AND (is_earlier OR {{ field.condition.has_null or field.is_absence_known }})
 )

@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY, Instant
-from contracts.flags import Contract
+from contracts.flags import Contract, Metric
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.anonymous_units import IS_ANONYMOUS_SQL
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
@@ -109,6 +109,10 @@ class FlagSurvey:
     def has_versions(self) -> bool:
         """Whether any flagless event is a version of a database row."""
         return any(counts.versioned for counts in self.events.values())
+
+    def events_of(self, metric: Metric) -> EventCounts | None:
+        """Return the counts of all events that a metric reads; None if there is no such event."""
+        return merge_all(map(self.events.get, metric.kinds_and_events))
 
     def reader_for(self, reader: SnapshotReader, unit: str | None) -> SnapshotReader:
         """Return a reader in which each part has all rows of its units.

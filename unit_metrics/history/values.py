@@ -4,7 +4,8 @@ An event counts once, under any flag or without one. A request without a variati
 bills count as single events.
 
 A correction may be the candidate's doing, as when an old order is refunded. So an outcome with a version counts only if
-it is known to be from before the release, which the lake knows only of outcomes without a flag.
+it is known to be from before the release, which the lake knows only of outcomes without a flag. `repairs` has the
+exception for `evidence correct`.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -12,7 +13,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from itertools import chain
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -24,10 +25,11 @@ from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.unit_options import IMPORTED_HISTORY_ID, IMPORTED_HISTORY_MARK
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.anonymous_units import IS_ANONYMOUS_SQL
-from sinks.formats.arrays import is_run_start, map_lookup, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, is_run_start, map_lookup, to_microseconds
 from sinks.snapshot import known_flag_keys
 from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.history.period import list_all_flags, read_once
+from unit_metrics.history.repairs import OutcomeVersions, describe_versions, find_repairs
 from unit_metrics.history.unit_histories import UnitHistories, UnitHistory
 from unit_metrics.kernel.aggregating import aggregate_groups, aggregate_sql
 from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
@@ -38,16 +40,17 @@ from unit_metrics.lake.metrics import MetricColumn, MetricGroup
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import UNIT_EVENT_KEY
 from unit_metrics.lake.warehouse_views import relation_name
-from unit_metrics.rows.chunks import CALLS_PER_CHUNK, estimate_bytes, mark_duplicates
+from unit_metrics.rows.chunks import CALLS_PER_CHUNK, estimate_bytes, mark_duplicates, with_columns
 from unit_metrics.rows.passes import ChunkPasses
 from unit_metrics.rows.reading_rows import ReadingConverter
 from unit_metrics.rows.unit_slice import UnitSlice
 from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.tasks.summaries import merge_all
 
 _NO_CALLS: Final = pa.schema({"unit": pa.uint64()})
 
 _WITHOUT_FLAG: Final = """
-    SELECT {columns}
+    SELECT {columns}, is_later
     FROM (
         SELECT * REPLACE (
             CASE
@@ -55,9 +58,9 @@ _WITHOUT_FLAG: Final = """
                 WHEN event IN {imported} THEN left(event, -{suffix_length})
                 ELSE event
             END AS event
-        ), NULL::VARCHAR AS flag_key, NULL::VARCHAR AS variation, {copy} AS copy
+        ), NULL::VARCHAR AS flag_key, NULL::VARCHAR AS variation, {copy} AS copy,
+            "values"[{version}] IS NOT NULL AND epoch_us(record_time) >= {until} AS is_later
         FROM unit_events
-        WHERE "values"[{version}] IS NULL OR epoch_us(record_time) < {until}
     )
     WHERE coalesce(guardrail, event) IN {names} AND NOT {is_anonymous}
 """
@@ -92,10 +95,24 @@ def read_histories(reader: SnapshotReader, contract: Contract, until: Instant) -
         snapshot = list_all_flags(reader, span, "unit_events")
         if snapshot.rows:
             task = _HistoryTask(contract, of_events, span, sorted(known_flag_keys(snapshot.manifests)))
-            parts += read_once(reader, snapshot, task, lambda files: [*chain(*files.map(task, "Reading history"))])
+            parts += read_once(reader, snapshot, task, partial(_read_chunks, task))
 
     names = dict.fromkeys(name for part in parts for name, history in part.items() if len(history.units))
     return {name: UnitHistory.combine(part[name] for part in parts if name in part) for name in names}
+
+
+def _read_chunks(task: _HistoryTask, reader: SnapshotReader) -> list[UnitHistories]:
+    """Return the histories of each chunk of units. If some repairs turn out to be safe, read again with them."""
+    parts = reader.map(task, "Reading history")
+    versions = merge_all(part.versions for part in parts)
+    if repaired := {name for name, seen in versions.items() if seen.has_safe_repairs}:
+        parts = reader.map(replace(task, repaired=repaired), "Reading corrected history")
+    return [chunk for part in parts for chunk in part.chunks]
+
+
+class _PartHistories(NamedTuple):
+    chunks: list[UnitHistories]
+    versions: dict[str, OutcomeVersions]
 
 
 @dataclass(frozen=True)
@@ -106,24 +123,31 @@ class _HistoryTask:
     metrics: Sequence[Metric]
     span: TimeSpan
     flags: Sequence[str]
+    repaired: Collection[str] = ()
+    """The event names whose corrections from `evidence correct` count."""
 
-    def __call__(self, records: LakeRecords) -> list[UnitHistories]:
+    def __call__(self, records: LakeRecords) -> _PartHistories:
+        versions: list[dict[str, OutcomeVersions]] = [{}]
         count = records.snapshot.rows // (2 * CALLS_PER_CHUNK) + 1
         schema = self._converter.schema
-        passes = ChunkPasses(_NO_CALLS, schema, partial(self._read_rows, records), self._measure)
+        passes = ChunkPasses(_NO_CALLS, schema, partial(self._read_rows, records, versions), self._measure)
         units = UnitSlice(0, 1, chunk_count=count, chunks=range(count))
         imported = self._find_imported(records)
         with closing(passes.run(units, estimate_bytes(schema, 2 * CALLS_PER_CHUNK))) as chunks:
-            return [self._as_histories(chunk, imported) for chunk in chunks]
+            return _PartHistories([self._as_histories(chunk, imported) for chunk in chunks], merge_all(versions))
 
     def _find_imported(self, records: LakeRecords) -> set[str]:
         """Return the names of the metrics that have values from `evidence import --before`."""
         if not records.has_files("unit_events"):
             return set()
-        events = [metric.event + IMPORTED_HISTORY_MARK + self.contract.flag_key for metric in self.metrics]
+        events = [name + IMPORTED_HISTORY_MARK + self.contract.flag_key for name in self._event_names]
         batches = records.query(_IMPORTED_IDS.format(imported=string_list(events)))
         ids = {event_id for rows in batches for event_id in rows["event_id"].to_pylist()}
         return {metric.name for metric in self.metrics if IMPORTED_HISTORY_ID + metric.name in ids}
+
+    @property
+    def _event_names(self) -> list[str]:
+        return sorted({name for metric in self.metrics for name in metric.events})
 
     @cached_property
     def _converter(self) -> ReadingConverter:
@@ -135,19 +159,40 @@ class _HistoryTask:
         source = MetricGroup("history", None, None, columns)
         return ReadingConverter(self.contract, [source], self.flags, offline=(), events_since=0)
 
-    def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
+    def _read_rows(
+        self, records: LakeRecords, versions: list[dict[str, OutcomeVersions]], units: UnitSlice
+    ) -> Iterator[pa.RecordBatch]:
+        """Yield the readings of the events that count, and add what their batches have to `versions`."""
+        for rows, may_be_later in self._read_events(records):
+            events = NamedEvents(rows)
+            is_read = np.logical_or.reduce([events.is_read_by(metric) for metric in self.metrics])
+            is_read &= self.span.contains(to_microseconds(rows["event_time"]))
+            if not is_read.any():
+                continue
+
+            read, is_later = filter_batch(rows, is_read), may_be_later[is_read]
+            versions.append(describe_versions(read, is_later))
+            if self.repaired:
+                is_later &= ~(
+                    find_repairs(read) & DictionaryColumn.encode(read["event"]).where(self.repaired.__contains__)
+                )
+            if len(counted := filter_batch(read, ~is_later)):
+                counted = counted.set_column(counted.column_names.index("variation"), "variation", counted["flag_key"])
+                yield self._converter.convert_events(counted, units)
+
+    def _read_events(self, records: LakeRecords) -> Iterator[tuple[pa.RecordBatch, Booleans]]:
+        """Yield batches of events, and which of them are versions that may be from the test."""
         selection = self._converter.selection
         selection = replace(selection, flag_key=None, columns=[*selection.columns, "flag_key"])
         # The join may have kept a correction, and called its original a duplicate.
         for _, rows in chain(records.read(selection), records.read_duplicates(selection)):
-            has_version = is_set(map_lookup(rows["values"], VERSION_MARKER).is_valid())
-            yield from self._convert(filter_batch(rows, ~has_version), units)
+            yield rows, is_set(map_lookup(rows["values"], VERSION_MARKER).is_valid())
         if records.has_files("unit_events"):
             for rows in records.query(self._query_without_flag(selection.columns)):
-                yield from self._convert(rows, units)
+                yield rows, is_set(rows["is_later"])
 
     def _query_without_flag(self, columns: Collection[str]) -> str:
-        names = sorted({metric.event for metric in self.metrics})
+        names = self._event_names
         suffix = IMPORTED_HISTORY_MARK + self.contract.flag_key
         return _WITHOUT_FLAG.format(
             columns=", ".join(map(quote_identifier, columns)),
@@ -162,19 +207,10 @@ class _HistoryTask:
             is_anonymous=IS_ANONYMOUS_SQL,
         )
 
-    def _convert(self, rows: pa.RecordBatch, units: UnitSlice) -> Iterator[pa.RecordBatch]:
-        """Yield the readings of the events that a metric reads."""
-        events = NamedEvents(rows)
-        is_read = np.logical_or.reduce([events.is_read_by(metric) for metric in self.metrics])
-        rows = filter_batch(rows, is_read & self.span.contains(to_microseconds(rows["event_time"])))
-        if len(rows):
-            rows = rows.set_column(rows.column_names.index("variation"), "variation", rows["flag_key"])
-            yield self._converter.convert_events(rows, units)
-
     def _measure(self, _: pa.Table, all_readings: pa.Table) -> pa.Table:
         """Return a row for each unit, with NaN for each metric without readings."""
         columns = self._converter.sources[0].columns
-        readings = self._converter.correct(all_readings, self.span.length).rows
+        readings = self._converter.correct(_with_subjects_by_flag(all_readings), self.span.length).rows
         readings = readings.filter(~mark_duplicates(readings, self.span.length))
         readings = _under_one_flag(readings, [column.name for column in columns])
 
@@ -196,6 +232,13 @@ class _HistoryTask:
             column.title: _as_history(measured, column.name)._replace(is_imported=column.title in imported)
             for column in self._converter.sources[0].columns
         }
+
+
+def _with_subjects_by_flag(readings: pa.Table) -> pa.Table:
+    """Keep a correction from matching its outcome's copy under another flag. A subject's last bit must stay."""
+    subject = readings["subject"].to_numpy()
+    flag = readings["named"].to_numpy().astype(np.int64)
+    return with_columns(readings, subject=np.where(subject == 0, 0, subject ^ flag << 1))
 
 
 def _under_one_flag(readings: pa.Table, columns: Sequence[str]) -> pa.Table:

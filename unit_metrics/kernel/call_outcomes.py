@@ -283,7 +283,9 @@ def has_any_fault(faults: Codes) -> Booleans:
 def outcome_preferences(contract: Contract, call_event: str) -> dict[str, OutcomePreference]:
     """Return the preference of the clients' outcome, and of the flag file's sources of latency or cost."""
     parts = (part for metric in contract.all_metrics for part in metric.parts if part.reads == "outcome")
-    read_by_metrics = {part.event for part in parts if call_field(part.field) in {LATENCY_FIELD, COST_FIELD}}
+    read_by_metrics = {
+        name for part in parts for name in part.events if call_field(part.field) in {LATENCY_FIELD, COST_FIELD}
+    }
     return {
         DEFAULT_CALL_EVENT: OutcomePreference.DEFAULT_NAME,
         **dict.fromkeys(sorted(read_by_metrics), OutcomePreference.READ_BY_METRIC),

@@ -36,9 +36,9 @@ class NamedEvents:
         self._check = cache(partial(_check, rows))
 
     def is_read_by(self, metric: Metric) -> Booleans:
-        """Return which events are outcomes with the metric's `event`, or guardrails with that `guardrail`."""
+        """Return which events are outcomes with one of the metric's `events`, or guardrails with that `guardrail`."""
         names = self.names if metric.reads == "outcome" else DictionaryColumn.encode(self.rows["guardrail"])
-        return self.kinds.where(metric.reads.__eq__) & names.where(lambda name: name == metric.event)
+        return self.kinds.where(metric.reads.__eq__) & names.where(metric.events.__contains__)
 
     def numbers(self, field: str) -> Floats:
         """Return a field of the events, in any accepted spelling; NaN where it is missing."""

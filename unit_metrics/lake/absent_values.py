@@ -59,7 +59,11 @@ class AbsentValues:
 
     def find_unjoined(self, flagless_events: Collection[str]) -> set[MetricKey]:
         """Return the metrics whose events also come without a flag. These join no fact, so its 0 could be false."""
-        return {(own.flag_key, metric.name) for own, metric in self.metrics if metric.event in flagless_events}
+        return {
+            (own.flag_key, metric.name)
+            for own, metric in self.metrics
+            if any(name in flagless_events for name in metric.events)
+        }
 
     def query(self, facts: str, events: str, unjoined: Iterable[MetricKey] | None) -> str:
         """Return a query of a relation of facts, with these values. `events` is the relation with their events.

@@ -1,11 +1,11 @@
 {# See absent_values.py. #}
-WITH declared(contract_version, flag_key, name, event, missing, known_since) AS (
+WITH declared(contract_version, flag_key, name, events, missing, known_since) AS (
     -- A row is a metric of a version of a flag file.
-    VALUES (NULL::VARCHAR, NULL::VARCHAR, NULL::VARCHAR, NULL::VARCHAR, NULL::DOUBLE, NULL::BIGINT)
+    VALUES (NULL::VARCHAR, NULL::VARCHAR, NULL::VARCHAR, NULL::VARCHAR[], NULL::DOUBLE, NULL::BIGINT)
     {% for contract, metric in metrics %}
     , (
-        {{ [contract.version, contract.flag_key, metric.name, metric.event] | map("literal") | join(", ") }}, {{ metric.missing }}::DOUBLE,
-        {{ values.known_since(contract.flag_key, metric) }}
+        {{ [contract.version, contract.flag_key, metric.name] | map("literal") | join(", ") }}, {{ metric.events | texts }},
+        {{ metric.missing }}::DOUBLE, {{ values.known_since(contract.flag_key, metric) }}
     )
     {% endfor %}
 ),
@@ -18,7 +18,7 @@ by_version AS (
         SELECT event FROM unit_events
         WHERE kind = 'outcome' AND NOT {{ IS_ANONYMOUS }}
         UNION SELECT name FROM source.deleted_names WHERE kind = 'outcome'
-    ) USING (event)
+    ) ON list_contains(events, event)
     {% endif %}
     GROUP BY contract_version
 )
@@ -29,14 +29,14 @@ by_version AS (
     FROM (
         SELECT flag_key, unit_id, variation, unnest([
             {% for column in values.expenses %}
-            CASE WHEN event = {{ column.metric.event | literal }} AND {{ column.is_unreadable(has_maps=true) }} THEN {
+            CASE WHEN event IN {{ column.metric.events | texts }} AND {{ column.is_unreadable(has_maps=true) }} THEN {
                 'name': {{ column.title | literal }}, 'versions': {{ column.carriers | texts }}, 'time': epoch_us(event_time),
                 'min_age': {{ column.metric.min_event_age }}::BIGINT, 'window': {{ column.metric.window_us }}::BIGINT
             } END,
             {% endfor %}
         ]) AS expense
         FROM {{ events }}
-        WHERE kind = 'outcome' AND event IN {{ values.expenses | map(attribute="metric.event") | unique | list | texts }}
+        WHERE kind = 'outcome' AND event IN {{ values.expenses | map(attribute="metric.events") | sum(start=()) | unique | list | texts }}
     )
     WHERE expense IS NOT NULL
     GROUP BY ALL

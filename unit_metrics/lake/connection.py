@@ -229,7 +229,7 @@ def _create_longest_window(connection: duckdb.DuckDBPyConnection, snapshot: Lake
     contracts = [versions[-1] for versions in snapshot.versions_by_flag.values()]
     windows = []
     for contract in contracts:
-        events = string_list(sorted({metric.event for metric in contract.plain_metrics if metric.event}))
+        events = string_list(sorted({name for metric in contract.plain_metrics for name in metric.events if name}))
         is_reader = f"coalesce(flag = {literal(contract.flag_key)}, list_contains({events}, event))"
         windows.append(f"CASE WHEN {is_reader} THEN {longest_window_of(contract)} END")
     longest = f"coalesce(list_max([{', '.join(windows)}]::BIGINT[]), {NEVER})"

@@ -133,9 +133,7 @@ def group_by_source(
 
     groups: dict[tuple[str | None, str | None], list[MetricColumn]] = {(None, None): []}
     for number, (title, metric) in enumerate(metrics.items()):
-        is_by_unit = (
-            flagless_events is None or metric.unit is not None or (metric.reads, metric.event) in flagless_events
-        )
+        is_by_unit = flagless_events is None or metric.unit is not None or metric.reads_any(flagless_events)
         column = MetricColumn(f"m{number}", title, metric, _versions_with_metric(metric, versions), is_by_unit)
         table = relation_name(metric) if metric.table else None
         groups.setdefault((metric.unit, None), [])
@@ -158,7 +156,7 @@ def _reads_every_value(metric: Metric) -> bool:
 
 def has_same_definition(metric: Metric, other: Metric) -> bool:
     """Return whether two metrics have the same value for the same events."""
-    source = ("event", "field", "default", "reads", "unit", "table", "where")
+    source = ("kinds_and_events", "field", "default", "unit", "table", "where")
     names = ("name", *source, "aggregate", "window_us", "after_us")
     return all(getattr(metric, name) == getattr(other, name) for name in names)
 

@@ -7,7 +7,7 @@ readers use kernel/event_readings.py, and `make lint` checks that. metrics.py de
 
 {# Whether a metric reads an event. #}
 {% macro is_read(column) -%}
-(kind = '{{ column.metric.reads }}' AND {{ "guardrail" if column.metric.reads == "guardrail" else "event" }} = {{ column.metric.event | literal }})
+(kind = '{{ column.metric.reads }}' AND {{ "guardrail" if column.metric.reads == "guardrail" else "event" }} IN {{ column.metric.events | texts }})
 {%- endmacro %}
 
 {# Whether an event counts for a metric of a flag, given its `request_code`. kernel/outside_events.py has the rule. #}

@@ -11,6 +11,6 @@ FROM source.unit_records
 WHERE {{ slice.contains_sql("unit_id") }} AND (
     {{ is_bill }}
     {% for metric in metrics %}
-    OR kind = '{{ metric.reads }}' AND {{ "guardrail" if metric.reads == "guardrail" else "event" }} = {{ metric.event | literal }}
+    OR kind = '{{ metric.reads }}' AND {{ "guardrail" if metric.reads == "guardrail" else "event" }} IN {{ metric.events | texts }}
     {% endfor %}
 )

@@ -36,7 +36,7 @@ class OutsideEvents(SecondReading):
     def question(self) -> Question:
         parts = [part for part in self.metric.parts if part.about is None and not part.table]
         names = join_names(part.name for part in parts)
-        events = " or ".join(dict.fromkeys(part.event for part in parts))
+        events = " or ".join(dict.fromkeys(name for part in parts for name in part.events))
         return Question(
             "Is each event only about its own request?",
             yes=f"add about: request to the metric {names}",

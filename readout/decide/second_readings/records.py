@@ -78,7 +78,7 @@ class WithUnitlessEvents(SecondReading):
         if total.table or total.missing != 0 or metric.goal != "decrease" or metric.quantile:
             return
         for records in context.observed.losses.unitless:
-            if records.event == ("" if total.reads == "guardrail" else total.event):
+            if records.event in ([""] if total.reads == "guardrail" else total.events):
                 yield cls(context, metric, stats, _with_further_events(stats.overall, records.count), records)
 
     @property

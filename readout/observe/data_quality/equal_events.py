@@ -51,7 +51,7 @@ def with_equal_events(losses: RecordLosses, population: ExperimentPopulation, en
     that a metric reads, and no rerouted records.
     """
     contract = population.experiment.contract
-    names = sorted({metric.event for metric in contract.plain_metrics if metric.event})
+    names = sorted({name for metric in contract.plain_metrics for name in metric.events if name})
 
     counts = population.reader.map(_EqualEventCounter(contract.flag_key, names, entered.since))
     if names and any(file.table == "unit_events" for file in population.reader.whole.snapshot.files):

@@ -111,7 +111,7 @@ def _query_flags(lake: str, unmatched: str, select: str, since: Instant) -> Iter
 def _query_flag(lake: str, flag_key: str, query: str, since: Instant, *, has_feedback: bool) -> list[Any]:
     storage = open_storage(lake)
     contract = stored_contracts(storage, newest_manifests(storage), flag_key)[-1]
-    sources = {(metric.reads, metric.event) for metric in contract.plain_metrics}
+    sources = {name for metric in contract.plain_metrics for name in metric.kinds_and_events}
     windows = [{"kind": kind, "name": name, "length": contract.counting_window(kind, name)} for kind, name in sources]
     parameters = {"since": since, "earliness": ALLOWED_EARLINESS, "fact_window": contract.window_us}
     parameters["max_clock_error"] = MAX_CLOCK_ERROR

@@ -21,12 +21,12 @@ _UNREADABLE: Final = f"""
             unit_id, copy, event_time, {{in_entries}} AS mark,
             source.value_of("values", '{VERSION_MARKER}') AS version
         FROM source.records
-        WHERE flag_key = $flag_key AND kind = 'outcome' AND event = $event AND coalesce(mark, version) IS NOT NULL
+        WHERE flag_key = $flag_key AND kind = 'outcome' AND event IN $events AND coalesce(mark, version) IS NOT NULL
         QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY {COPY_ORDER_SQL}) = 1
         UNION ALL
         SELECT unit_id, hash(event_id), event_time, {{in_map}} AS mark, NULL
         FROM source.current_unit_events
-        WHERE kind = 'outcome' AND event = $event AND mark IS NOT NULL
+        WHERE kind = 'outcome' AND event IN $events AND mark IS NOT NULL
             AND ($has_other_unit OR unit_id IN (SELECT unit_id FROM source.records WHERE flag_key = $flag_key))
     )
     SELECT count(DISTINCT (unit_id, copy))
@@ -61,7 +61,7 @@ def with_relay_losses(
     for metric in metrics:
         if metric.reads == "outcome" and metric.field:
             count = _count_unreadable(population, metric, entered)
-            unreadable_by_field[metric.event, metric.field] = count
+            unreadable_by_field[metric.kinds_and_events, metric.field] = count
             by_metric[metric.name] += count
     records += sum(unreadable_by_field.values())
 
@@ -96,14 +96,14 @@ def _metrics_of_events(contract: Contract) -> list[Metric]:
 
 def _may_read(metric: Metric, event: LostEvent) -> bool:
     """Return whether a metric may read a lost event, whose kind and name are None if they are unknown."""
-    return event.kind in {None, metric.reads} and event.name in {None, metric.event}
+    return event.kind in {None, metric.reads} and event.name in {None, *metric.events}
 
 
 def _count_unreadable(population: ExperimentPopulation, metric: Metric, entered: TimeSpan) -> int:
     """Count the outcomes in the test whose value of a metric's field the relay could not read as a number."""
     parameters = {
         "flag_key": population.experiment.contract.flag_key,
-        "event": metric.event,
+        "events": [*metric.events],
         "has_other_unit": metric.unit is not None,
         "since": entered.since,
         "until": entered.until + metric.window_us,

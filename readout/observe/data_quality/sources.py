@@ -28,11 +28,11 @@ from unit_metrics.tasks.summaries import Extent, merge_all
 _EVENTS: Final = """
     SELECT unit_id, event_time, {in_entries} IS NOT NULL AS has_field
     FROM source.records
-    WHERE flag_key = $flag_key AND kind = 'outcome' AND event = $event
+    WHERE flag_key = $flag_key AND kind = 'outcome' AND event IN $events
     UNION ALL
     SELECT unit_id, event_time, {in_map} IS NOT NULL
     FROM source.current_unit_events
-    WHERE kind = 'outcome' AND event = $event AND ($with_unassigned OR request_code LIKE 'unassigned %' IS NOT TRUE)
+    WHERE kind = 'outcome' AND event IN $events AND ($with_unassigned OR request_code LIKE 'unassigned %' IS NOT TRUE)
 """
 
 _SUMMARY: Final = """
@@ -141,7 +141,7 @@ def _read_delivered(population: ExperimentPopulation, metric: Metric, entered: T
         rows = f"SELECT unit_id, event_time, true AS has_field FROM {relation_name(metric)}"
     else:
         rows = _EVENTS.format(in_entries=field_sql(metric, in_entries), in_map=field_sql(metric, in_map))
-        parameters |= {"flag_key": population.experiment.contract.flag_key, "event": metric.event}
+        parameters |= {"flag_key": population.experiment.contract.flag_key, "events": [*metric.events]}
         parameters["with_unassigned"] = metric.about == "unit"
     [counts] = population.reader.undivided.query(_SUMMARY.format(rows=rows), parameters)
     return _DeliveredRows(*counts)

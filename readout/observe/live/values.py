@@ -30,9 +30,9 @@ _MAX_NAMES: Final = 20
 
 _FIELDS: Final = """
     SELECT unnest("values").key FROM source.records
-    WHERE flag_key = $flag_key AND kind = $kind AND coalesce(guardrail, event) = $name
+    WHERE flag_key = $flag_key AND kind = $kind AND coalesce(guardrail, event) IN $names
     UNION
-    SELECT unnest(map_keys("values")) FROM unit_events WHERE kind = $kind AND coalesce(guardrail, event) = $name
+    SELECT unnest(map_keys("values")) FROM unit_events WHERE kind = $kind AND coalesce(guardrail, event) IN $names
 """
 
 
@@ -130,13 +130,18 @@ def _read_source(population: ExperimentPopulation, metric: Metric, *, has_rows: 
         for (kind, name), counts in events.items()
         if kind == metric.reads and name != HEARTBEAT_EVENT
     }
-    if metric.event not in last_seen:
+    own_events = population.experiment.survey.events_of(metric)
+    if own_events is None:
         newest_first = sorted(last_seen, key=lambda name: (-last_seen[name], name))
         return SourceStatus(metric.event, metric.field, None, other_events=newest_first[:_MAX_NAMES])
 
-    seen_at = _to_moment(last_seen[metric.event])
+    seen_at = _to_moment(own_events.times.high)
     if metric.field and not has_rows:
-        parameters = {"flag_key": population.experiment.contract.flag_key, "kind": metric.reads, "name": metric.event}
+        parameters = {
+            "flag_key": population.experiment.contract.flag_key,
+            "kind": metric.reads,
+            "names": [*metric.events],
+        }
         fields = sorted({name for (name,) in population.reader.query(_FIELDS, parameters)})
         if metric.read(dict.fromkeys(fields, 1.0)) is None:
             return SourceStatus(metric.event, metric.field, seen_at, other_fields=fields[:_MAX_NAMES])

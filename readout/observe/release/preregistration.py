@@ -1,6 +1,7 @@
 """Distinguishes what a flag file fixed before the first unit from what was chosen after results could be seen."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from operator import attrgetter
 
 from contracts.durations import DAY, Duration, Instant
@@ -69,7 +70,12 @@ def _contracts_since(experiment: FlagExperiment, releases: Sequence[ContractRele
 
 
 def _is_same_metric(metric: Metric, other: Metric) -> bool:
-    """Return whether two metrics read the same values, and compare them in the same way."""
+    """Return whether two metrics read the same values, and compare them in the same way.
+
+    `metric` may have further names of its event, since the service may have renamed that.
+    """
+    if other.kinds_and_events <= metric.kinds_and_events:
+        metric = replace(metric, event=other.event, further_events=other.further_events)
     method_of = attrgetter("kind", "written_aggregate", "window", "history_us", "cap")
     return method_of(metric) == method_of(other) and has_same_definition(metric, other)
 

@@ -30,6 +30,7 @@ FIELDS = {
 }
 REQUESTS = [{}, {"traceId": f"{0:032}"}, {"attributes": {UNASSIGNED_ATTRIBUTE: "true"}}, {"traceId": "of another flag"}]
 """What an event without a flag says of its request."""
+NAMES = ["done", "finished"]
 
 
 @dataclass
@@ -48,15 +49,15 @@ class Event:
 def draw_metrics(rng):
     """Return a metric of each aggregate, further ones of each source and unit, and a ratio."""
     aggregates = [*AGGREGATES, "each", "each"]
-    sources = [{"event": "done"}] * len(aggregates)
-    for source in ({"guardrail": "check"}, {"table": "rows.csv"}, {"event": "done", "unit": "customer"}):
+    sources = [{"event": NAMES}] * len(aggregates)
+    for source in ({"guardrail": "check"}, {"table": "rows.csv"}, {"event": NAMES, "unit": "customer"}):
         aggregates.append(rng.choice(aggregates))
         sources.append(source | ({"unit": "customer"} if rng.random() < 0.2 else {}))
 
     metrics = {
         f"m{number}": draw_metric(rng, *pair) for number, pair in enumerate(zip(aggregates, sources, strict=True))
     }
-    metrics["events"] = {"event": "done", "kind": "mean", "aggregate": "count", "window": "3h", "goal": "increase"}
+    metrics["events"] = {"event": NAMES, "kind": "mean", "aggregate": "count", "window": "3h", "goal": "increase"}
     parts = [
         name
         for name, of in metrics.items()
@@ -179,7 +180,7 @@ class Drawn:
         elif event.source == "guardrail":
             self.play.send(topic, *place, event="review", guardrail="check", value=fields.pop("v"), **fields)
         else:
-            self.play.send(topic, *place, event="done", **fields)
+            self.play.send(topic, *place, event=NAMES[int(event.time) % 2], **fields)
 
         *earlier, record = self.play.lab.logs[topic]
         if record in earlier:  # a duplicate by chance

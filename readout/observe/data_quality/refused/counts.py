@@ -151,8 +151,8 @@ class MissingLetters:
         return [
             {
                 "kind": metric.reads,
-                "event": metric.event,
-                "reads_flagless": (metric.reads, metric.event) in self.population.horizon.flagless_events,
+                "event": event,
+                "reads_flagless": metric.reads_any(self.population.horizon.flagless_events),
                 "attribute": metric.unit,
                 "per_call": metric.per_call,
                 "min_age": metric.min_event_age,
@@ -160,6 +160,7 @@ class MissingLetters:
             }
             for metric in self.population.experiment.contract.plain_metrics
             if not metric.table
+            for event in metric.events
         ]
 
 
@@ -185,7 +186,7 @@ def _spellings(versions: Sequence[Contract]) -> list[dict[str, str]]:
 
 def _read_outcomes(contract: Contract) -> list[str]:
     """Return the names of the outcomes that a metric, a rollback rule or a check of the calls reads."""
-    of_metrics = (metric.event for metric in contract.outcome_metrics)
+    of_metrics = (name for metric in contract.outcome_metrics for name in metric.events)
     return sorted({*of_metrics, *_call_outcomes(contract)})
 
 
