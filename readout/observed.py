@@ -199,6 +199,8 @@ class SourceCoverage:
 
     gaps: Sequence[tuple[datetime, datetime]] = ()
     """The ranges of entry times for which the source delivered no rows that match a unit."""
+    shared_gaps: Sequence[tuple[datetime, datetime]] = ()
+    """Those in which neither variation had a row, although the source's usual rate predicted many."""
     uncovered_units: int = 0
     has_open_gap: bool = False
     """Whether the last gap reaches to the newest unit."""
@@ -500,6 +502,25 @@ class AcknowledgedQuestion:
     at: datetime
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ObservedChange:
+    """A time in which a deploy may have changed the meaning of some metrics' events."""
+
+    subject: str
+    """What an acknowledgement confirms, such as `scale:purchase.amount`."""
+    since: datetime
+    until: datetime | None
+    """None while it goes on."""
+    answered_since: datetime
+    """An earlier acknowledgement was about another change."""
+    metrics: tuple[str, ...]
+    variations: tuple[str, ...] = ()
+    """Empty if all are affected."""
+    description: str
+    repair: str | None = None
+    is_about_ids: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class StrayUnits:
     """The units that have the same number of `StrayRecords`."""
@@ -623,6 +644,7 @@ class ObservedRelease:
     signals: Sequence[ObservedSignal] = ()
     """The newest first."""
     acknowledged: Sequence[AcknowledgedQuestion] = ()
+    data_changes: Sequence[ObservedChange] = ()
     late_severities: Sequence[str] = ()
     """The checks whose severity makes their findings, though not yet when the experiment's first calls were read."""
     high_passes: Sequence[str] = ()

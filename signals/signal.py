@@ -31,6 +31,13 @@ TARGET_IS_HEALTHIER: Final = "target_is_healthier"
 CHECK_PREFIX: Final = "guardrail="
 """How the `segment` of a warning about a check's low values begins."""
 
+LOST_NAME_PREFIX: Final = "field:"
+SCALE_PREFIX: Final = "scale:"
+"""How the `rule` of a warning about changed data begins, as in `field:task_done.solved`. No flag file declares it."""
+
+UNREADABLE: Final = "unreadable"
+"""A key of such a warning's numbers. It is 1 if the field has another type, such as text."""
+
 ID_LENGTH: Final = 16  # hexadecimal digits
 
 Time = Annotated[
@@ -134,6 +141,20 @@ class Signal(_Part):
     def is_about_excluded_users(self) -> bool:
         """Whether this is a warning about failures in a segment that the flag file excludes."""
         return self.kind == "failures" and self.segment is not None
+
+    @property
+    def is_about_data(self) -> bool:
+        """Whether this is a warning that valid events have changed their meaning."""
+        return self.rule.startswith((LOST_NAME_PREFIX, SCALE_PREFIX)) and UNREADABLE in self.evidence.numbers
+
+    @property
+    def is_about_lost_name(self) -> bool:
+        """Whether a metric or an exclusion has lost a field, an attribute or an event. That pages."""
+        return self.rule.startswith(LOST_NAME_PREFIX)
+
+    @property
+    def is_about_unreadable_values(self) -> bool:
+        return self.is_about_lost_name and self.evidence.numbers.get(UNREADABLE) == 1
 
     @property
     def doubted_check(self) -> str | None:

@@ -228,8 +228,8 @@ class MetricDefinition(_Block):
 
     event: EventNames | None = Field(
         None,
-        description="The `event` of the outcomes that the metric reads, or a list of names, such as `[purchase, order]` "
-        "after a rename. Required without `guardrail` and `table`.",
+        description="The `event` of the outcomes that the metric reads, or a list of names, such as "
+        "`[purchase, order]` after a rename. Required without `guardrail` and `table`.",
     )
     guardrail: Name | None = Field(
         None, description="In place of `event`: the guardrail whose events the metric reads, such as `unsafe_answer`."

@@ -28,7 +28,6 @@ from contracts.metrics.traits import (
 )
 from contracts.text.formatting import duration
 from contracts.text.lookalikes import closest_name
-from contracts.times import format_time
 from contracts.wire.spellings import find_number, is_same_field
 from operations.doctor.findings import (
     MIN_FAULTY_RECORDS,
@@ -229,7 +228,7 @@ def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag:
             return f"{renamed} {metric.event} have {similar_name} in place of {field}"
     do_only_some_lack_it = 0 < len(lacking) < len(metric_events)
     if do_only_some_lack_it and metric.default is None:
-        return _check_disappearance(field, metric_events) or _check_field_balance(field, metric_events, flag)
+        return _check_field_balance(field, metric_events, flag)
     return None
 
 
@@ -252,29 +251,6 @@ def _check_event_name(metric: Metric, events: Sequence[SampledEvent], flag: Flag
         return None
     count = sum(event.name == similar_name for event in events)
     return f"no {metric.reads} is named {metric.event}, but {count:,} are named {similar_name}"
-
-
-def _check_disappearance(field: str, events: Sequence[SampledEvent]) -> str | None:
-    """Return a problem if the newest events lack a field for longer than chance explains.
-
-    If a share p of events had the field, n in a row lack it with probability (1 - p)^n. With p = 50%, that is below
-    e^-20 from 29 events on.
-    """
-    indexes_with_field = [index for index, event in enumerate(events) if find_number(event.values, field) is not None]
-    before = events[: indexes_with_field[-1] + 1]
-    after = events[indexes_with_field[-1] + 1 :]
-    # The + 1 keeps the share below 1, where the logarithm is undefined.
-    share = len(indexes_with_field) / (len(before) + 1)
-    log_chance_of_absence = len(after) * math.log1p(-share)
-    if -log_chance_of_absence < MIN_LOG_ODDS:
-        return None
-    since = format_time(before[-1].time)[:16].replace("T", " ")
-    later_fields = {name for event in after for name in event.values}
-    new_fields = later_fields.difference(*(event.values for event in before))
-    instead = f"; since then they have {', '.join(sorted(new_fields)[:_MAX_SHOWN])}" if new_fields else ""
-    return (
-        f"none of the last {len(after):,} {after[0].name} has {field}, which {share:.0%} had until {since} UTC{instead}"
-    )
 
 
 def _check_field_balance(field: str, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:

@@ -6,11 +6,12 @@ from functools import partial
 from contracts.durations import Instant
 from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
+from pipeline.guard.change_watch import ChangeWatch
 from pipeline.guard.guardrail_watch import GuardrailWatch
 from pipeline.guard.outage_watch import OutageWatch
 from pipeline.guard.rule_scheduler import RuleScheduler
 from pipeline.guard.signal_publisher import SignalPublisher
-from pipeline.guard.value_watch import ValueWatch
+from pipeline.guard.type_watch import TypeWatch
 from pipeline.partitions.reader import PartitionReader
 from runtime.clock import Clock
 from runtime.kafka.standby_producer import StandbyProducer
@@ -42,7 +43,8 @@ class Guard:
         self._clock = clock
         self._is_batch = is_batch
         self.signals = SignalPublisher(settings, SignalStore(storage), clock, on_signal, standby, lake_id=lake_id)
-        self.values = ValueWatch(self.signals)
+        self.types = TypeWatch(self.signals)
+        self._changes = ChangeWatch(storage, clock, self.signals, self.types, settings.checkpoint_interval)
         self.rules = RuleScheduler(
             settings, storage, clock, self.signals, is_backfill=is_batch, relay_backlog=relay_backlog, topics=topics
         )
@@ -53,7 +55,8 @@ class Guard:
     def set_contracts(self, book: ContractBook) -> None:
         self.rules.set_contracts(book)
         self.signals.set_contracts(book)
-        self.values.set_contracts(book)
+        self.types.set_contracts(book)
+        self._changes.set_contracts(book)
         self.outages.sample.set_contracts(() if self._is_batch else book)
 
     def start_urgent(self, book: ContractBook, read_at: Instant) -> None:
@@ -66,6 +69,11 @@ class Guard:
         """Look for outages, and start the evaluations that are due."""
         self.outages.check(partitions, self._clock.now())
         self.rules.start_due(is_evaluator=is_leader)
+        self._changes.start_due(is_evaluator=is_leader and not self._is_batch)
+
+    def lost_fields(self) -> list[tuple[tuple[str, str, str], str]]:
+        """Return the flag key, event and name of each field that has lost its values, with its new form."""
+        return [*self.types.unreadable_fields(), *self._changes.lost_names()]
 
     def rule_progress(self) -> list[RuleProgress]:
         """Return the progress of the rules that guard flags."""
@@ -74,5 +82,6 @@ class Guard:
     async def finish(self, *, is_evaluator: bool) -> None:
         """Evaluate the rules for the last time if this worker should, and publish all pending signals."""
         await self.rules.finish(is_evaluator=is_evaluator)
-        await self.values.report(self._clock.now())
+        await self.types.report(self._clock.now())
+        await self._changes.finish(is_evaluator=is_evaluator)
         await self.signals.finish()

@@ -6,7 +6,7 @@ come, or until they are needed. Guardrails are few and may be urgent, so they ne
 Uses no Kafka client, clock or disk. Times are arguments in µs: `now` is wall-clock time, `mono` monotonic time.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
@@ -61,7 +61,7 @@ class PartitionOptions:
     """Called with guardrail events as they are read; returns whether they need a checkpoint at once."""
     on_events: Callable[[Kind, pa.RecordBatch], None] = lambda _kind, _events: None
     """Called with the events that name a flag, as they are decoded."""
-    on_outcomes: Callable[[DecodedBatch], None] = lambda _decoded: None
+    on_outcomes: Callable[[DecodedBatch, Collection[tuple[str, str, str]]], None] = lambda _decoded, _odd_fields: None
     """Called with outcomes as they are decoded."""
     decode_bytes: int = 0
     """A topic's pending records are decoded once they reach this many bytes."""
@@ -260,7 +260,8 @@ class PartitionReader:
         records = self._drop_mirrored(topic, records)
 
         decoded = self.decoder.decode(kind, topic, records, now, self.number)
-        self.unsaved.odd_fields += decoded.count_odd_fields()
+        odd_fields = decoded.count_odd_fields()
+        self.unsaved.odd_fields += odd_fields
         self._note_versions(topic, decoded.events)
         for refusal in decoded.refused:
             self._refuse(topic, refusal, now)
@@ -278,7 +279,7 @@ class PartitionReader:
         if events.num_rows:
             self._options.on_events(kind, events)
         if kind == "outcome":
-            self._options.on_outcomes(decoded)
+            self._options.on_outcomes(decoded, odd_fields)
         if kind == "guardrail" and events.num_rows:
             self.unsaved.is_urgent |= self._options.on_guardrails(events, self.number)
 

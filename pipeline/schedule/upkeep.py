@@ -15,7 +15,7 @@ from contracts.flags import ContractBook
 from pipeline.checks.retention_watch import RetentionWatch
 from pipeline.checks.topic_watch import TopicSettingsWatch
 from pipeline.flag_files.in_use import FlagsInUse
-from pipeline.guard.value_watch import ValueWatch
+from pipeline.guard.type_watch import TypeWatch
 from pipeline.partitions.owned import OwnedPartitions
 from pipeline.telemetry.relay_recorder import RelayRecorder
 from runtime.clock import Clock
@@ -45,7 +45,7 @@ class Upkeep:
     """Called with the flag files in use, whenever they change."""
     relays: RelayWatch
     retention: RetentionWatch
-    values: ValueWatch
+    types: TypeWatch
 
     def __post_init__(self) -> None:
         """Create the parts that only these loops use."""
@@ -68,7 +68,7 @@ class Upkeep:
             await self._reload_flags()
             with suppress(StorageUnavailable):  # checkpoints report outages
                 await self.partitions.refresh_tombstones()
-            await self.values.report(self.clock.now())
+            await self.types.report(self.clock.now())
             if self.clock.mono() - dropped_at >= MINUTE:
                 dropped_at = self.clock.mono()
                 await self._drop_unlisted()

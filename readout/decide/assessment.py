@@ -9,6 +9,7 @@ from contracts.flag_files.fields import State
 from contracts.flags import Contract, Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate, tuned_to
 from contracts.times import to_microseconds
+from readout.decide.changed_data import find_open_changes
 from readout.decide.checks import exposed_unequally, refused_unequally, strays_differ
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, compare, has_enough_values
 from readout.decide.effect_change import SpanPair, find_change, limit_by_latest
@@ -25,6 +26,7 @@ from readout.format import round_significant, to_second
 from readout.observed import (
     CandidateStats,
     MetricStats,
+    ObservedChange,
     ObservedRelease,
     SamplePair,
     SpanSamples,
@@ -85,6 +87,11 @@ class CandidateAssessment:
     @property
     def comparison_context(self) -> ComparisonContext:
         return ComparisonContext(self.contract, self.observed, self.names)
+
+    @cached_property
+    def data_changes(self) -> list[ObservedChange]:
+        """The changes of data that are neither repaired nor acknowledged."""
+        return [] if self.presumes_best_answers else find_open_changes(self.comparison_context)
 
     def second_readings(self, metric: Metric | RatioMetric, stats: MetricStats) -> list[SecondReading]:
         return find_readings(self.comparison_context, metric, stats)
@@ -327,6 +334,7 @@ class CandidateAssessment:
         context = replace(
             self.subgroup_context,
             has_unequal_refusals=self.has_unequal_refusals or self.count_relay_losses(metric) > 0,
+            has_changed_data=any(metric.name in change.metrics for change in self.data_changes),
             best_lasting_finding=self.best_lasting_finding(metric),
             has_waited=entry_span > MAX_SOURCE_DELAY,
             readings=self.second_readings(metric, stats),

@@ -1,10 +1,10 @@
 """A yes-or-no question about data that allows two readings."""
 
-import hashlib
 from typing import Final, NamedTuple
 
 from readout.format import capitalize_first
 from readout.result import ReasonCode
+from signals.subjects import digest_subject
 
 _ID_LENGTH: Final = 8
 
@@ -29,17 +29,13 @@ class Question(NamedTuple):
 
     @property
     def id(self) -> str:
-        return _digest(self.text, *self.subjects or [self.yes])[:_ID_LENGTH]
+        return digest_subject(repr([self.text, *(self.subjects or [self.yes])]))[:_ID_LENGTH]
 
     @property
     def subject_digests(self) -> list[str]:
         """The subjects as an acknowledgement stores them, without the IDs of users."""
-        return [_digest(subject)[: 2 * _ID_LENGTH] for subject in self.subjects]
+        return [*map(digest_subject, self.subjects)]
 
     def describe(self, result: str) -> str:
         """Return the sentence that says what the second reading shows."""
         return f"{capitalize_first(self.condition)}, {result}."
-
-
-def _digest(*texts: str) -> str:
-    return hashlib.sha256(repr(texts).encode()).hexdigest()

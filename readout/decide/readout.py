@@ -18,6 +18,7 @@ from contracts.releases.step_log import newest_records
 from contracts.times import to_microseconds
 from readout.decide.assessment import CandidateAssessment, assess, state_of
 from readout.decide.canary import CanarySize
+from readout.decide.changed_data import describe_changes
 from readout.decide.checks import check_rows, grade_evidence
 from readout.decide.decision import advise, most_urgent, prove, with_steps
 from readout.decide.explain.explanation import DELETED, OUTDATED
@@ -203,6 +204,10 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     reasons = [reason for name in advice for reason in advice[name].reasons]
     mentioned = {question.id for question in questions} | {reason.question for reason in reasons}
     notes += chain(*(describe_doubts(assessment, mentioned) for assessment in assessments))
+    for assessment in assessments:
+        notes += describe_changes(
+            assessment.comparison_context, assessment.data_changes, {each.id for each in questions}
+        )
     notes += describe_acknowledged(observed)
 
     # A dropped candidate keeps its result, but the headline is about the candidates that still run.

@@ -42,6 +42,7 @@ VerdictCause = Literal[
     "too_few",
     "diluted",
     "refusals",
+    "changed_data",
     "uncapped",
     "faded",
     "second_reading",
@@ -59,6 +60,7 @@ class VerdictContext:
     """Whether a difference says anything about the candidate."""
     has_minimum_units: bool = True
     has_unequal_refusals: bool = False
+    has_changed_data: bool = False
     has_waited: bool = False
     """Whether units have been entering for longer than `MAX_SOURCE_DELAY`."""
     is_guessed: bool = False
@@ -183,6 +185,7 @@ class _Analysis:
             self._check_sample_size,
             self._check_inconclusive,
             self._check_refusals,
+            self._check_changed_data,
             self._check_faded_gain,
             self._check_second_readings,
         )
@@ -322,6 +325,10 @@ class _Analysis:
     def _check_refusals(self) -> MetricVerdict | None:
         """Leave the metric open if one variation had more records refused, which may favour the candidate."""
         return self._verdict("open", "refusals") if self.context.has_unequal_refusals else None
+
+    def _check_changed_data(self) -> MetricVerdict | None:
+        """Leave the metric open if a deploy may have changed the meaning of its events."""
+        return self._verdict("open", "changed_data") if self.context.has_changed_data else None
 
     def _check_faded_gain(self) -> MetricVerdict | None:
         """Withhold `better` if the gain has not lasted. A second reading may explain that, such as an early outage."""

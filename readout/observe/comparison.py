@@ -15,6 +15,7 @@ from readout.format import join_names, round_significant
 from readout.live_result import ProvisionalMetric
 from readout.observe.candidates import CandidateReader
 from readout.observe.data_quality import records
+from readout.observe.data_quality.changed_data import find_data_changes
 from readout.observe.data_quality.equal_events import with_equal_events
 from readout.observe.data_quality.relay import with_relay_losses
 from readout.observe.live.values import read_provisional_metrics
@@ -102,13 +103,15 @@ def add_comparison(
     has_reached_planned_end = planned_end and planned_end <= to_microseconds(observed.as_of)
     final_at = planned_end if has_reached_planned_end else None
     enrolment = _enrolment(population, entered)
+    candidates = {name: CandidateReader(population, name, final_at).read() for name in population.candidates}
     observed = replace(
         observed,
         per_day={name: units_per_day(variation_units, enrolment) for name, variation_units in units.items()},
         first_entry=to_datetime(entered.since),
         last_entry=to_datetime(entered.until - 1),
         data_until=min(to_datetime(_data_until(population, entered)), observed.as_of),
-        candidates={name: CandidateReader(population, name, final_at).read() for name in population.candidates},
+        candidates=candidates,
+        data_changes=find_data_changes(population, entered, candidates),
         marks=_count_marks_by_variation(units),
         share_metrics=_share_metrics(experiment.contract, provisional),
         chosen_later=find_chosen_later(experiment, entered.since),

@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 
 from contracts.durations import DAY, MINUTE, Instant
 from signals.incidents import Incident, incidents_of, is_gap
-from signals.lost_values import is_about_values
 from signals.rules.harms import is_about_failures
 from signals.signal import Severity, Signal
 
@@ -24,7 +23,7 @@ class _Concern(NamedTuple):
     variation: str | None
     severity: Severity
     segment: str | None = None
-    is_about_values: bool = False
+    is_about_data: bool = False
 
 
 @dataclass(slots=True)
@@ -73,7 +72,7 @@ class IncidentWatch:
 
     def follow(self, signal: Signal) -> NotificationThread:
         """Add a new signal to its thread, and return that."""
-        concern = _Concern(signal.flag_key, signal.variation, signal.severity, signal.segment, is_about_values(signal))
+        concern = _Concern(signal.flag_key, signal.variation, signal.severity, signal.segment, signal.is_about_data)
         thread = self._ongoing_thread(concern, signal.time) or NotificationThread(signal.id)
         thread.signal_ids.append(signal.id)
         of_same_outage = (earlier for earlier in self.signals if _share_outage(earlier, signal))

@@ -31,7 +31,6 @@ from responder.rollbacks.incident_watch import IncidentWatch
 from responder.rollbacks.state import Rollback, RollbackState, stop_payload
 from responder.rollbacks.story_notifications import StartReading, StoryNotifications
 from signals.incidents import Incident
-from signals.lost_values import is_about_values
 from signals.responses import BY_UNKNOWN, RollbackEvent, RollbackRecord
 from signals.signal import Signal
 from sinks.committing.step_store import log_id
@@ -276,7 +275,7 @@ class RollbackReports:
 
 def _can_wait(signal: Signal) -> bool:
     """Return whether a signal only asks for a look. The rules for Prometheus make tickets of the same signals."""
-    return signal.severity == "warning" and not (signal.is_about_excluded_users or is_about_values(signal))
+    return signal.severity == "warning" and not (signal.is_about_excluded_users or signal.is_about_lost_name)
 
 
 def _first_order(rollback: Rollback, now: Instant) -> Signal:

@@ -25,7 +25,6 @@ from signals.evaluation.progress import ReadProgress
 from signals.evaluation.recent import HISTORY_STEP_ROWS, RecentEvents
 from signals.evaluation.unit_lookups import UnitLookups
 from signals.failures import Failures
-from signals.lost_values import is_about_values
 from signals.route_baselines import RouteBaselines, with_accepted_changes
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector, OutageDetector, TimeRange
@@ -389,7 +388,7 @@ class WindowEvaluator:
         for signal in self._signals.known():  # `_check_progress` has just read them
             segment = signal.segment if signal.is_about_excluded_users else None
             is_watched = SignalScope(signal.flag_key, signal.rule, signal.variation, segment) in scopes
-            if signal.ended is None and signal.time < until and not is_watched and not is_about_values(signal):
+            if signal.ended is None and signal.time < until and not is_watched and not signal.is_about_data:
                 ended = signal.model_copy(update={"ended": until})
                 if self._signals.record(ended):
                     yield ended

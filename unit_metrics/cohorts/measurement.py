@@ -45,6 +45,8 @@ class CohortMeasurement:
     due: ControlAndCandidate[DueUnits]
     uncovered: Sequence[TimeSpan]
     """The entry times of units for which the source delivered no matching rows. Their values are unknown."""
+    silences: Sequence[TimeSpan]
+    """The part of `uncovered` in which many units of both variations had no row."""
     uncovered_units: int
     pending_units: int
     """Units whose window has not ended yet."""
@@ -114,7 +116,9 @@ def measure(cohort: Cohort, metric: Metric | RatioMetric, *, so_far: bool = Fals
 
     census = cohort.summarise(_take_census, rule)
     due = ControlAndCandidate(census.control.due, census.candidate.due)
-    uncovered, stopped_since = _find_uncovered(cohort, metric, due, has_zeros=any(side.zeros for side in census))
+    uncovered, silences, stopped_since = _find_uncovered(
+        cohort, metric, due, has_zeros=any(side.zeros for side in census)
+    )
 
     covered = due
     if uncovered:
@@ -126,6 +130,7 @@ def measure(cohort: Cohort, metric: Metric | RatioMetric, *, so_far: bool = Fals
         cap=cap,
         due=covered,
         uncovered=uncovered,
+        silences=silences,
         uncovered_units=_count_compared(cohort, due) - _count_compared(cohort, covered),
         pending_units=sum(cohort.count_compared(side.pending) for side in census),
         stopped_since=stopped_since,
@@ -208,13 +213,14 @@ def _reports_each_step(cohort: Cohort, metric: Metric) -> bool:
 
 def _find_uncovered(
     cohort: Cohort, metric: Metric, due: ControlAndCandidate[DueUnits], *, has_zeros: bool
-) -> tuple[list[TimeSpan], ControlAndCandidate[int | None]]:
-    """Return the entry times for which a source lacks rows, and the value of `stopped_since`."""
+) -> tuple[list[TimeSpan], list[TimeSpan], ControlAndCandidate[int | None]]:
+    """Return the values of `uncovered`, `silences` and `stopped_since`."""
     minutes, units = align_counts(due.control.minutes, due.candidate.minutes)
     if not len(minutes):
-        return [], ControlAndCandidate(None, None)
+        return [], [], ControlAndCandidate(None, None)
     with_rows = units - [side.without_rows.at(minutes) for side in due]
-    silences = find_silences(units.sum(axis=0), with_rows.sum(axis=0))
+    shared_silences = find_silences(units.sum(axis=0), with_rows.sum(axis=0))
+    silences = [*shared_silences]
 
     stopped_since: list[Instant | None] = [None, None]
     for side in np.flatnonzero(silence_counts_as_gap(metric, has_cleared=has_zeros)).tolist():
@@ -228,7 +234,11 @@ def _find_uncovered(
         return TimeSpan(int(minutes[run][0]), int(minutes[run][-1]) + MINUTE)
 
     spans = [*map(span_of, silences), *_find_undelivered(cohort, metric, entered=span_of(slice(None)))]
-    return [*map(TimeSpan._make, merge_ranges(spans))], ControlAndCandidate(*stopped_since)
+    return (
+        [*map(TimeSpan._make, merge_ranges(spans))],
+        [*map(span_of, shared_silences)],
+        ControlAndCandidate(*stopped_since),
+    )
 
 
 def _find_undelivered(cohort: Cohort, metric: Metric, entered: TimeSpan) -> list[TimeSpan]:

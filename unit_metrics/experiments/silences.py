@@ -88,7 +88,7 @@ def _runs_without(hits: Integers) -> tuple[Integers, Integers]:
     return edges[::2], edges[1::2]
 
 
-def running_total(counts: Integers) -> Integers:
+def running_total(counts: Integers | Booleans) -> Integers:
     return np.concatenate([[0], np.cumsum(counts)])
 
 

@@ -1,6 +1,6 @@
 """Defines what outcomes and guardrails add to a metric, for readouts, views and rollback rules."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache, cached_property, partial
 from typing import Final
 
@@ -80,9 +80,12 @@ class NamedEvents:
 
     def meets_conditions(self, metric: Metric) -> Booleans:
         """Return which events are known to meet all of a metric's conditions."""
+        return self.meet(metric.reads, metric.where)
+
+    def meet(self, kind: str, conditions: Iterable[Condition]) -> Booleans:
         is_met = np.ones(len(self.rows), bool)
-        for condition in metric.where:
-            is_met &= self._check(metric.reads, condition) == 1
+        for condition in conditions:
+            is_met &= self._check(kind, condition) == 1
         return is_met
 
     def is_unpriced(self) -> Booleans:

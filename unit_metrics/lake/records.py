@@ -142,6 +142,11 @@ class LakeRecords(LakeSource):
             rows = sum(file.rows for file in files)
             yield RecordPiece((times, identify_files(files)), rows, partial(self._read_files, files))
 
+    def flagless_pieces(self, columns: Collection[str]) -> Iterator[tuple[object, Iterator[pa.RecordBatch]]]:
+        """Yield the events without a flag in pieces, each with its identity. They have all copies and versions."""
+        for files in group_files(file for file in self.snapshot.files if file.table == "unit_events"):
+            yield identify_files(files), combine_batches(self._read_table("unit_events", {None: columns}, among=files))
+
     def query(self, sql: str) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a query of the views. It starts when the first batch is requested."""
         yield from stream_batches(self.connection.sql(sql), BATCH_ROWS)

@@ -21,6 +21,7 @@ from contracts.metrics.traits import (
 from contracts.text.formatting import amount, count_of, share
 from readout.dead_letter_result import Excuse
 from readout.decide.assessment import CandidateAssessment
+from readout.decide.changed_data import object_to_changes
 from readout.decide.missing_data import MissingData, MissingKind
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.omissions import Omission, find_omissions, find_only_answer
@@ -32,7 +33,7 @@ from readout.decide.silences import SilentSubgroup
 from readout.format import capitalize_first, join_names, moment, plain, shortlist
 from readout.observed import MetricStats, SourceStop, metrics_by_role
 from readout.thresholds import MAX_LOST_SHARE, MAX_MISSING_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE
-from signals.lost_values import WatchedField
+from signals.signal import LOST_NAME_PREFIX
 
 _MISSING_DATA_CAUSES: Final[dict[MissingKind, Cause]] = {
     "events": Cause.LACKS_EVENTS,
@@ -66,6 +67,7 @@ def prove_data_quality(assessment: CandidateAssessment) -> Proof:
     doubts = [*withholding_questions(assessment), *id_objections(assessment)]
     objections = [
         *doubts,
+        *object_to_changes(assessment.comparison_context, assessment.data_changes, {metric.name for metric in metrics}),
         *_relay_objections(assessment, metrics),
         *_lost_record_objections(assessment),
         *_metric_objections(assessment, metrics),
@@ -100,13 +102,16 @@ def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
                 f"the field {stats.coverage.unstored_field} {why}"
             )
 
-    metrics_by_gaps: dict[str, list[str]] = {}
+    metrics_by_gaps: dict[tuple[str, str], list[str]] = {}
     for name, stats in assessment.stats.metrics.items():
         if gaps := [f"{moment(since)} to {moment(until)}" for since, until in stats.coverage.gaps]:
-            metrics_by_gaps.setdefault(shortlist(gaps), []).append(plain(name))
-    for gaps_text, metric_names in metrics_by_gaps.items():
+            changes = assessment.observed.data_changes
+            is_unmatched = any(change.is_about_ids and name in change.metrics for change in changes)
+            why = "no event or row matches them" if is_unmatched else "the event or table has no data"
+            metrics_by_gaps.setdefault((why, shortlist(gaps)), []).append(plain(name))
+    for (why, gaps_text), metric_names in metrics_by_gaps.items():
         yield (
-            f"Left out of {shortlist(metric_names)} in all variations, because the event or table has no data: "
+            f"Left out of {shortlist(metric_names)} in all variations, because {why}: "
             f"units that entered from {gaps_text} UTC."
         )
 
@@ -398,8 +403,7 @@ def _field_objection(
     An open signal always gives this objection. A signal that has ended gives it only in place of an `inferred`
     objection to missing values, because the signal names the real cause.
     """
-    flag_key = assessment.contract.flag_key
-    rules = {WatchedField(flag_key, part.event, part.field or "").scope.rule for part in metric.parts}
+    rules = {f"{LOST_NAME_PREFIX}{event}.{part.field}" for part in metric.parts for event in part.events}
     causes_of_missing_values = {
         Cause.LOST_FIELD,
         Cause.NO_VALUES,

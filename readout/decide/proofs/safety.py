@@ -37,7 +37,7 @@ from readout.decide.proofs.returns import find_lost_returns
 from readout.format import capitalize_first
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample, MetricStats, ObservedSignal, SamplePair
 from readout.statistics import ConfidenceLevel, ErrorBounds, quantile_bounds, single_mean_bounds
-from signals.lost_values import RULE_PREFIX
+from signals.signal import LOST_NAME_PREFIX
 
 
 class _Threshold(NamedTuple):
@@ -144,7 +144,7 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
     other_signals = [signal for signal in signals if not signal.unusual and not signal.is_severe_issue]
     warnings = [signal for signal in other_signals if signal.severity != "severe"]
     # The proof of data quality reports the warnings about lost values. All other warnings are about telemetry.
-    if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):
+    if any(not (signal.rule or "").startswith(LOST_NAME_PREFIX) for signal in warnings):
         yield assessment.objection(Cause.TELEMETRY)
 
 

@@ -75,6 +75,7 @@ def coverage_of(
     due_entries = merge_all(side.entry_times for side in measured.due) or Extent(0, 0)
     coverage = SourceCoverage(
         gaps=[(to_datetime(span.since), to_datetime(span.until)) for span in measured.uncovered],
+        shared_gaps=[(to_datetime(span.since), to_datetime(span.until)) for span in measured.silences],
         uncovered_units=measured.uncovered_units,
         has_open_gap=bool(measured.uncovered) and measured.uncovered[-1].until > due_entries.high,
         pending_units=measured.pending_units,

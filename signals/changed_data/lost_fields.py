@@ -1,0 +1,180 @@
+"""Notices that a field or an attribute goes, while its events still come. Pure.
+
+Its share must fall by a third, with a chance below e^-20. That alone is common, as when a campaign brings guests. So
+one of these must hold too:
+
+- 98% of the events had it.
+- A new name takes its place.
+- 75% had it, and now 100 events in a row lack it.
+"""
+
+import math
+from collections.abc import Iterator, Mapping
+from difflib import SequenceMatcher
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from contracts.wire.markers import MARKER_PREFIX
+from contracts.wire.spellings import is_same_field
+from signals.changed_data.change import MIN_PAST_EVENTS, DataChange
+from signals.changed_data.runs import PAST, extend_run, find_habit
+from signals.changed_data.sample import NO_FLAG, SampledEvents
+from signals.changed_data.watch import DataWatch, WatchedField
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from unit_metrics.experiments.silences import MIN_EXPECTED_HITS, is_negligible, running_total
+from unit_metrics.kernel.arrays import Floats
+
+_LENGTHS: Final = (3, 4, 6, 9, 14, 25, 50, 100, 200, 400, 800)
+"""The numbers of consecutive events that are compared with their past."""
+
+_MAX_KEPT_SHARE: Final = 2 / 3
+_NEARLY_ALL: Final = 0.98
+_MOST: Final = 0.75
+_LONG_ABSENCE: Final = 100
+_MAX_NEW_NAMES: Final = 20
+
+
+class _Alarm(NamedTuple):
+    row: int
+    """The last of the compared events that lacks the field."""
+    usual_share: float
+
+
+class _FieldUse(NamedTuple):
+    """Events in order of time, with the names of their fields."""
+
+    time: Integers
+    variation: DictionaryColumn
+    has_field: Booleans
+    names: DictionaryColumn
+
+    def at(self, is_kept: Booleans) -> _FieldUse:
+        rows = np.flatnonzero(is_kept)
+        return _FieldUse(self.time[rows], self.variation.take(rows), self.has_field[rows], self.names.take(rows))
+
+    def find_new_names(self) -> dict[str, Booleans]:
+        """Return the names that the first events lack, each with the events that have it in place of the field."""
+        lacking_codes = np.unique(self.names.codes[~self.has_field])
+        first_codes = np.unique(self.names.codes[:MIN_PAST_EVENTS])
+        in_lacking, in_first = (
+            {name for code in codes.tolist() for name in self.names.values[code]}
+            for codes in (lacking_codes, first_codes)
+        )
+        new_names = sorted(name for name in in_lacking - in_first if not name.startswith(MARKER_PREFIX))
+        return {name: _have(self.names, name) & ~self.has_field for name in new_names[:_MAX_NEW_NAMES]}
+
+
+def find_lost_field(watch: DataWatch, field: WatchedField, events: SampledEvents) -> Iterator[DataChange]:
+    """Yield the times in which a field is lost: in all variations, and then in single ones."""
+    if field.source.has_calls:
+        events = events.at(events.numbers("is_answer"))
+    use = _read_use(watch, field, events.once_per_hour())
+    if use.has_field.all():
+        return
+
+    # A variation that never had the field loses nothing, also if it gets all users back.
+    variations = np.unique(use.variation.codes[use.has_field])
+    is_left = np.isin(use.variation.codes, variations)
+    groups = [use.variation.codes == code for code in variations if len(variations) > 1]
+    for is_in_group in [is_left.copy(), *groups]:
+        while alarm := _find_alarm(rest := use.at(is_left & is_in_group)):
+            scores = _score(rest.has_field, alarm.usual_share)
+            run = extend_run(scores, alarm.row, max_drop=MIN_EXPECTED_HITS)
+            span = run.span(rest.time)
+            remaining = np.flatnonzero(is_left & is_in_group)
+            if (is_habit := find_habit(rest.time, scores, run)) is not None:
+                is_left[remaining[is_habit]] = False
+                continue
+
+            changed = rest.at(span.contains(rest.time))
+            is_new = {name: has[span.contains(rest.time)] for name, has in rest.find_new_names().items()}
+            yield DataChange(
+                kind="lost_field",
+                watched=field,
+                span=span,
+                noticed_at=int(rest.time[alarm.row]),
+                is_over=run.is_over,
+                events=int(np.count_nonzero(~changed.has_field)),
+                variations=_find_variations(use.at(is_left & span.contains(use.time)), alarm.usual_share),
+                new_name=_choose_new_name(field, is_new, lost=(alarm.usual_share - changed.has_field).sum()),
+                usual=alarm.usual_share,
+                changed=float(changed.has_field.mean()),
+            )
+            is_left[remaining[run.rows]] = False
+
+
+def _read_use(watch: DataWatch, field: WatchedField, events: SampledEvents) -> _FieldUse:
+    columns = {"value": ["values"], "attribute": ["attributes"], "condition": ["values", "attributes"]}[field.use]
+    first, *others = map(events.field_names, columns)
+    names = first.zip_with(*others).map_to_values(frozenset.union)
+
+    use = _FieldUse(events.time, events.texts("variation"), _have(names, field.name), names)
+    if field.use == "attribute" and (excluded := watch.excluded_values.get(field.name)) and None not in excluded:
+        # The flag file has repaired a rename if it excludes the same values under the new name.
+        for name, is_used in use.find_new_names().items():
+            if {*excluded} <= {*watch.excluded_values.get(name, ())}:
+                use = use._replace(has_field=use.has_field | is_used)
+    return use
+
+
+def _have(names: DictionaryColumn, field: str) -> Booleans:
+    return names.where(lambda own: any(is_same_field(name, field) for name in own))
+
+
+def _find_alarm(use: _FieldUse) -> _Alarm | None:
+    """Return the first loss of the field. A window of events is compared with the seven days before it."""
+    if use.has_field.all():
+        return None
+    hits = running_total(use.has_field)
+    new_hits = [running_total(is_used) for is_used in use.find_new_names().values()]
+    starts = np.arange(MIN_PAST_EVENTS, len(use.time))
+    oldest = np.minimum(np.searchsorted(use.time, use.time[starts] - PAST), starts - MIN_PAST_EVENTS)
+    past_shares = (hits[starts] - hits[oldest]) / (starts - oldest)
+
+    alarms = []
+    for length in _LENGTHS:
+        shares = (hits[MIN_PAST_EVENTS + length :] - hits[MIN_PAST_EVENTS:-length]) / length
+        fallen = np.flatnonzero(shares < _MAX_KEPT_SHARE * past_shares[: len(shares)])
+        start, first, share, past_share = starts[fallen], oldest[fallen], shares[fallen], past_shares[fallen]
+        usual = past_share * (start - first) / (start - first + 1)  # below 1, so that an absence has a chance
+
+        is_explained = (past_share >= _NEARLY_ALL) | (past_share >= _MOST) & (share == 0) & (length >= _LONG_ABSENCE)
+        for totals in new_hits:
+            new_share = (totals[start + length] - totals[start]) / length
+            was_rare = is_negligible((totals[start] - totals[first]) / (start - first), new_share)
+            is_explained |= was_rare & _fills(new_share, lost=usual - share)
+
+        if len(found := np.flatnonzero(is_explained & (length * _divergence(share, usual) >= MIN_EXPECTED_HITS))):
+            end = start[found[0]] + length
+            alarms.append(_Alarm(int(np.flatnonzero(~use.has_field[:end])[-1]), float(usual[found[0]])))
+    return min(alarms, default=None)
+
+
+def _fills(new: Floats | float, lost: Floats | float) -> Booleans:
+    return np.asarray((new >= lost / 2) & (new <= 2 * lost))
+
+
+def _divergence(share: Floats, usual: Floats) -> Floats:
+    """Return the Kullback-Leibler divergence D. A share this low in n events has a chance of at most e^(-nD)."""
+    of_hits = share * np.log(np.maximum(share, 1e-12) / usual)
+    return np.asarray(of_hits + (1 - share) * np.log((1 - share) / (1 - usual)))
+
+
+def _score(has_field: Booleans, usual_share: float) -> Floats:
+    """Return each event's log likelihood ratio of half the usual share against that share."""
+    usual = min(usual_share, _NEARLY_ALL)
+    return np.where(has_field, math.log(1 / 2), math.log((1 - usual / 2) / (1 - usual)))
+
+
+def _find_variations(changed: _FieldUse, usual_share: float) -> tuple[str, ...]:
+    """Return the variations that lack the field; none if no variation has clearly kept it."""
+    totals = np.bincount(changed.variation.codes, _score(changed.has_field, usual_share))
+    names = sorted(changed.variation.values[code] for code in np.flatnonzero(totals > 0).tolist())
+    return (*names,) if totals.min() < -1 and NO_FLAG not in names else ()
+
+
+def _choose_new_name(field: WatchedField, is_used: Mapping[str, Booleans], lost: float) -> str | None:
+    """Return the new name that makes up for the lost values. Of several, return the most similar."""
+    fitting = [name for name, has in is_used.items() if has.sum() >= lost / 2]
+    return max(fitting, key=lambda name: SequenceMatcher(None, name.lower(), field.name.lower()).ratio(), default=None)
