@@ -35,6 +35,9 @@ LOST_NAME_PREFIX: Final = "field:"
 SCALE_PREFIX: Final = "scale:"
 """How the `rule` of a warning about changed data begins, as in `field:task_done.solved`. No flag file declares it."""
 
+BEFORE_REPAIR: Final = "; if that is a fault, "
+"""Separates the change from its repair, in the summary of such a warning."""
+
 UNREADABLE: Final = "unreadable"
 """A key of such a warning's numbers. It is 1 if the field has another type, such as text."""
 
@@ -155,6 +158,11 @@ class Signal(_Part):
     @property
     def is_about_unreadable_values(self) -> bool:
         return self.is_about_lost_name and self.evidence.numbers.get(UNREADABLE) == 1
+
+    @property
+    def is_about_change(self) -> bool:
+        """Whether this warning about data is only a guess, which readouts make too. A person can acknowledge it."""
+        return self.is_about_data and not self.is_about_unreadable_values
 
     @property
     def doubted_check(self) -> str | None:

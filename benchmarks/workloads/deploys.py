@@ -129,7 +129,9 @@ class Service:
         self.calls = self.events["ai_model_call"] = Events(began + 2_000_000, unit[visit], usage | answer)
 
         rows = self.draw(0.6, len(day))
-        self.tasks = self.events["task_done"] = Events(time[rows] + 6 * MINUTE, unit[rows], {"solved": rows[rows] * 1.0})
+        self.tasks = self.events["task_done"] = Events(
+            time[rows] + 6 * MINUTE, unit[rows], {"solved": rows[rows] * 1.0}
+        )
         rows = self.draw(0.1, len(day))
         amounts = {"amount": rng.lognormal(3, 1, rows.sum()), "discount": np.full(rows.sum(), np.nan)}
         self.purchases = self.events["purchase"] = Events(time[rows] + 7 * MINUTE, unit[rows], amounts, has_flag=False)
@@ -298,7 +300,9 @@ FAULTS: Final[dict[str, tuple[str, Deploy]]] = {
 HABITS: Final[dict[str, Deploy]] = {
     "nothing changes": lambda _: None,
     "office hours": lambda service: service.keep(lambda events: (abs(events.hour - 13) < 4) & ~events.is_weekend),
-    "a ramp from 5% of the users": lambda service: service.keep(lambda events: events.deployed() | (events.unit % 40 < 2)),
+    "a ramp from 5% of the users": lambda service: service.keep(
+        lambda events: events.deployed() | (events.unit % 40 < 2)
+    ),
     "a rollback": lambda service: service.keep(lambda events: ~(events.deployed() & events.is_candidate)),
     "purchases are uploaded daily": lambda service: _upload(service, DAY),
     "purchases are uploaded weekly": lambda service: _upload(service, 7 * DAY),

@@ -11,7 +11,7 @@ import typer
 from cli.console import JsonOption, print_result, print_table, user_name, write_output_file
 from cli.progress import delayed_progress
 from cli.signals import terminal
-from cli.signals.questions import answer_question
+from cli.signals.questions import answer_question, confirm_change
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import Contract
 from contracts.text.formatting import count_of
@@ -91,7 +91,7 @@ def acknowledge(
         str | None, typer.Option(metavar="KEY", help="For a question: the flag whose readout asks it.")
     ] = None,
 ) -> None:
-    """Acknowledge a severe issue or an intended change of a model, so that it no longer blocks the release.
+    """Acknowledge a severe issue or an intended change of a model or of data, so that it no longer blocks the release.
 
     An incident's ID acknowledges all its signals so far. A severe issue still blocks the release until its signal has
     ended.
@@ -116,7 +116,10 @@ def acknowledge(
     selected = status.unacknowledged
     if named_signal:
         selected = [named_signal] if named_signal.id in status.reviews else []
-    if not selected:
+    changes = [each for each in ([named_signal] if named_signal else incident.signals) if each.is_about_change]
+    for change in changes:
+        confirm_change(storage, change, acknowledgement)
+    if not selected and not changes:
         print_result(_why_no_acknowledgement(status, named_signal))
         return
 

@@ -1,4 +1,4 @@
-"""The part of `evidence signals ack` that answers a readout's question."""
+"""The part of `evidence signals ack` that answers a readout's question, or a warning about changed data."""
 
 from cli.console import print_result
 from cli.readout import read_lake
@@ -7,7 +7,9 @@ from contracts.releases.commands import flag_command
 from contracts.text.one_line import safe_text
 from contracts.times import MAX_TIME
 from signals.answers import QuestionAnswer, write_answer
+from signals.signal import BEFORE_REPAIR, Signal
 from signals.store import Acknowledgement
+from signals.subjects import digest_subject
 from sinks.storage import Storage
 
 
@@ -38,3 +40,18 @@ def answer_question(storage: Storage, flag_key: str, id_prefix: str, acknowledge
     write_answer(storage, answer)
     print_result(f"Acknowledged {question.id}: {safe_text(question.detail)}")
     print_result(f"For the next step, run {next_command}")
+
+
+def confirm_change(storage: Storage, warning: Signal, acknowledgement: Acknowledgement) -> None:
+    """Record that a change of data is real. That answers the readout's question about it too."""
+    seen, *_ = warning.summary.partition(BEFORE_REPAIR)
+    answer = QuestionAnswer(
+        **dict(acknowledgement),
+        flag_key=warning.flag_key,
+        experiment_key=warning.experiment_key,
+        subjects=(digest_subject(warning.rule),),
+        detail=f"{seen[0].upper()}{seen[1:]}.",
+    )
+    write_answer(storage, answer)
+    print_result(f"Acknowledged {warning.id}: {safe_text(seen)}.")
+    print_result("The warning ends within minutes, and readouts count those events as they are.")

@@ -168,6 +168,9 @@ def render_backtest(backtest: Backtest) -> RenderableType:
     if backtest["incidents"]:
         head.append(f"\n\n{words.count_incidents(backtest)}", "bold")
         head.append("".join(f"\n  {line}" for line in words.list_incidents(backtest)))
+    for warning in backtest["changed_data"]:
+        head.append("\n\nChanged data: ", "bold")
+        head.append(f"{safe_text(warning['summary'])}")
     return Group(head, *_body(backtest["rules"]))
 
 

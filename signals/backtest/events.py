@@ -21,6 +21,7 @@ from signals.rules.detector import Detector, OutageDetector, columns_of_all
 from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.metric_threshold import MetricThresholdDetector
 from signals.rules.severe_issue import SevereIssueDetector
+from signals.signal import Signal
 from signals.statistics.closures import Closures
 from signals.statistics.windows import STEP
 from signals.store import SignalStore
@@ -61,6 +62,7 @@ class BacktestEvents:
     baselines: RouteBaselines = field(default_factory=dict)
     closures: Mapping[str, Closures] = field(default_factory=dict)
     """By rule. See `with_usual_past` for both."""
+    data_warnings: Sequence[Signal] = ()
 
 
 def latest_contract(lake: str | Path, flag_key: str) -> Contract:

@@ -77,6 +77,7 @@ def backtest(detectors: Sequence[Detector[Any]], history: BacktestEvents, progre
         "events": history.event_count,
         "rules": rules,
         "incidents": [incident.to_json() for incident in incidents],
+        "changed_data": [signal.model_dump(mode="json", by_alias=True) for signal in history.data_warnings],
     }
 
 

@@ -76,5 +76,6 @@ Backtest = TypedDict(
         "events": int,
         "rules": list[RuleBacktest],
         "incidents": list[dict[str, Any]],  # the JSON of each `Incident`
+        "changed_data": list[dict[str, Any]],  # the JSON of each `Signal` about changed data
     },
 )

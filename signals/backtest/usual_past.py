@@ -7,6 +7,7 @@ from typing import Any
 
 from contracts.durations import HOUR
 from signals.backtest.chunks import RuleChunks
+from signals.backtest.data_changes import find_data_warnings
 from signals.backtest.events import BacktestEvents, read_history
 from signals.route_baselines import RouteBaselines, read_baselines, with_accepted_changes
 from signals.rules.detector import Detector
@@ -23,7 +24,9 @@ from unit_metrics.tasks.progress import Progress, no_progress
 def with_usual_past(
     lake: str | Path, detectors: Sequence[Detector[Any]], events: BacktestEvents, progress: Progress = no_progress
 ) -> BacktestEvents:
-    """Add each variation's hours, and the flag's closures before the first event."""
+    """Add each variation's hours, the flag's closures before the first event, and the changes of its data."""
+    warnings = find_data_warnings(lake, detectors[0].contract, events.since, events.until)
+    events = replace(events, data_warnings=warnings)
     learners = [rule for rule in detectors if isinstance(rule, GrossHarmDetector | MissingTelemetryDetector)]
     if not learners:
         return events

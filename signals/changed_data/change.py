@@ -1,6 +1,8 @@
 """What the tests of changed data find."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from difflib import SequenceMatcher
 from typing import Final, Literal, Self
 
 from contracts.durations import Instant
@@ -68,3 +70,10 @@ class DataChange:
 
     def ended(self) -> Self:
         return replace(self, is_over=True)
+
+
+def choose_similar(old_name: str, names: Iterable[str]) -> str | None:
+    """Return the name that is most similar to an old name; None if there is none."""
+    return max(
+        sorted(names), key=lambda name: SequenceMatcher(None, name.lower(), old_name.lower()).ratio(), default=None
+    )

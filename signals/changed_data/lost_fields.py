@@ -9,21 +9,20 @@ one of these must hold too:
 """
 
 import math
-from collections.abc import Iterator, Mapping
-from difflib import SequenceMatcher
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.wire.markers import MARKER_PREFIX
 from contracts.wire.spellings import is_same_field
-from signals.changed_data.change import MIN_PAST_EVENTS, DataChange
-from signals.changed_data.runs import PAST, extend_run, find_habit
+from signals.changed_data.change import MIN_PAST_EVENTS, DataChange, choose_similar
+from signals.changed_data.runs import PAST, ChangedRun, extend_run, find_habit
 from signals.changed_data.sample import NO_FLAG, SampledEvents
 from signals.changed_data.watch import DataWatch, WatchedField
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from unit_metrics.experiments.silences import MIN_EXPECTED_HITS, is_negligible, running_total
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.spans import TimeSpan
 
 _LENGTHS: Final = (3, 4, 6, 9, 14, 25, 50, 100, 200, 400, 800)
 """The numbers of consecutive events that are compared with their past."""
@@ -33,6 +32,8 @@ _NEARLY_ALL: Final = 0.98
 _MOST: Final = 0.75
 _LONG_ABSENCE: Final = 100
 _MAX_NEW_NAMES: Final = 20
+_MAX_DROP: Final = 20
+"""About 30 events in a row with the field end a change."""
 
 
 class _Alarm(NamedTuple):
@@ -61,7 +62,7 @@ class _FieldUse(NamedTuple):
             {name for code in codes.tolist() for name in self.names.values[code]}
             for codes in (lacking_codes, first_codes)
         )
-        new_names = sorted(name for name in in_lacking - in_first if not name.startswith(MARKER_PREFIX))
+        new_names = sorted(in_lacking - in_first)
         return {name: _have(self.names, name) & ~self.has_field for name in new_names[:_MAX_NEW_NAMES]}
 
 
@@ -80,28 +81,41 @@ def find_lost_field(watch: DataWatch, field: WatchedField, events: SampledEvents
     for is_in_group in [is_left.copy(), *groups]:
         while alarm := _find_alarm(rest := use.at(is_left & is_in_group)):
             scores = _score(rest.has_field, alarm.usual_share)
-            run = extend_run(scores, alarm.row, max_drop=MIN_EXPECTED_HITS)
-            span = run.span(rest.time)
-            remaining = np.flatnonzero(is_left & is_in_group)
-            if (is_habit := find_habit(rest.time, scores, run)) is not None:
-                is_left[remaining[is_habit]] = False
-                continue
+            is_done = find_habit(rest.time, scores, alarm.row, _MAX_DROP)
+            if is_done is None:
+                run = extend_run(scores, alarm.row, _MAX_DROP)
+                is_done = run.span(rest.time).contains(rest.time)
+                variations = _find_variations(use.at(is_left & run.span(rest.time).contains(use.time)), alarm)
+                yield _describe(field, rest, run, alarm, variations)
+            is_left[np.flatnonzero(is_left & is_in_group)[is_done]] = False
 
-            changed = rest.at(span.contains(rest.time))
-            is_new = {name: has[span.contains(rest.time)] for name, has in rest.find_new_names().items()}
-            yield DataChange(
-                kind="lost_field",
-                watched=field,
-                span=span,
-                noticed_at=int(rest.time[alarm.row]),
-                is_over=run.is_over,
-                events=int(np.count_nonzero(~changed.has_field)),
-                variations=_find_variations(use.at(is_left & span.contains(use.time)), alarm.usual_share),
-                new_name=_choose_new_name(field, is_new, lost=(alarm.usual_share - changed.has_field).sum()),
-                usual=alarm.usual_share,
-                changed=float(changed.has_field.mean()),
-            )
-            is_left[remaining[run.rows]] = False
+
+def _describe(
+    field: WatchedField, use: _FieldUse, run: ChangedRun, alarm: _Alarm, variations: tuple[str, ...]
+) -> DataChange:
+    is_changed = run.span(use.time).contains(use.time)
+    if variations:
+        is_changed &= use.variation.where(variations.__contains__)
+    lost = (alarm.usual_share - use.has_field[is_changed]).sum()
+    new_names = {name: has & is_changed for name, has in use.find_new_names().items()}
+    new_name = choose_similar(field.name, (name for name, has in new_names.items() if has.sum() >= max(lost / 2, 1)))
+
+    # A rare field is absent from many events anyway, so its successor tells the time better.
+    first, last = use.time[new_names[new_name] if new_name else is_changed][[0, -1]].tolist()
+    span = TimeSpan(first, last + 1 if run.is_over else run.span(use.time).until)
+    changed = use.at(is_changed & span.contains(use.time))
+    return DataChange(
+        kind="lost_field",
+        watched=field,
+        span=span,
+        noticed_at=int(use.time[alarm.row]),
+        is_over=run.is_over,
+        events=int(np.count_nonzero(~changed.has_field)),
+        variations=variations,
+        new_name=new_name,
+        usual=alarm.usual_share,
+        changed=float(changed.has_field.mean()),
+    )
 
 
 def _read_use(watch: DataWatch, field: WatchedField, events: SampledEvents) -> _FieldUse:
@@ -167,14 +181,8 @@ def _score(has_field: Booleans, usual_share: float) -> Floats:
     return np.where(has_field, math.log(1 / 2), math.log((1 - usual / 2) / (1 - usual)))
 
 
-def _find_variations(changed: _FieldUse, usual_share: float) -> tuple[str, ...]:
+def _find_variations(changed: _FieldUse, alarm: _Alarm) -> tuple[str, ...]:
     """Return the variations that lack the field; none if no variation has clearly kept it."""
-    totals = np.bincount(changed.variation.codes, _score(changed.has_field, usual_share))
+    totals = np.bincount(changed.variation.codes, _score(changed.has_field, alarm.usual_share))
     names = sorted(changed.variation.values[code] for code in np.flatnonzero(totals > 0).tolist())
     return (*names,) if totals.min() < -1 and NO_FLAG not in names else ()
-
-
-def _choose_new_name(field: WatchedField, is_used: Mapping[str, Booleans], lost: float) -> str | None:
-    """Return the new name that makes up for the lost values. Of several, return the most similar."""
-    fitting = [name for name, has in is_used.items() if has.sum() >= lost / 2]
-    return max(fitting, key=lambda name: SequenceMatcher(None, name.lower(), field.name.lower()).ratio(), default=None)

@@ -7,20 +7,21 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, MINUTE
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 
 PAST: Final = 7 * DAY
 
-_MAX_HABIT: Final = 12 * HOUR
-_MIN_OTHER_DAYS: Final = 2
+_NEAR: Final = 90 * MINUTE
+_HABIT_DAYS: Final = 3
 
 
 class ChangedRun(NamedTuple):
-    """Consecutive events."""
+    """Consecutive events around an alarm."""
 
+    alarm: int
     rows: slice
     is_over: bool
 
@@ -35,24 +36,29 @@ def extend_run(scores: Floats, alarm: int, max_drop: float) -> ChangedRun:
     """
     earlier, _ = _count_best(scores[:alarm][::-1], max_drop)
     later, is_over = _count_best(scores[alarm + 1 :], max_drop)
-    return ChangedRun(slice(alarm - earlier, alarm + 1 + later), is_over)
+    return ChangedRun(alarm, slice(alarm - earlier, alarm + 1 + later), is_over)
 
 
-def find_habit(time: Integers, scores: Floats, run: ChangedRun) -> Booleans | None:
-    """Return which events are in a run's hours of the day, if two other days have such a run then; otherwise None.
+def find_habit(time: Integers, scores: Floats, alarm: int, max_drop: float) -> Booleans | None:
+    """Return the events in the hours of a daily habit that explains an alarm; None if there is no such habit.
 
-    For example, a nightly job sends the same event without its field.
+    For example, a nightly job sends the same event without its field. A habit shows on three days at the time of the
+    alarm, and ends within each of these days.
     """
-    span = run.span(time)
-    if span.length > _MAX_HABIT:
-        return None
+    day, time_of_day = np.divmod(time - time[alarm] + _NEAR, DAY)
+    is_near = time_of_day < 2 * _NEAR
+    needed = _highest_total(scores[is_near & (day == 0)]) / 3
 
-    day, time_of_day = np.divmod(time - span.since + HOUR, DAY)
-    is_in_hours = time_of_day < span.length + 2 * HOUR
-    rows = np.flatnonzero(is_in_hours & (day != 0))
-    other_days = np.split(scores[rows], np.flatnonzero(np.diff(day[rows])) + 1)
-    similar_days = sum(_highest_total(own) >= scores[run.rows].sum() / 3 for own in other_days)
-    return is_in_hours if similar_days >= _MIN_OTHER_DAYS else None
+    days = np.split(np.arange(len(time)), np.flatnonzero(np.diff(day)) + 1)
+    usual_days = [
+        rows
+        for rows in days
+        if _highest_total(scores[rows[is_near[rows]]]) >= needed and _highest_total(-scores[rows]) >= max_drop / 2
+    ]
+    if len(usual_days) < _HABIT_DAYS or needed <= 0:
+        return None
+    rows, hour = np.concatenate(usual_days), time_of_day // HOUR
+    return np.asarray(is_near | (np.bincount(hour[rows], scores[rows], minlength=DAY // HOUR) > 0)[hour])
 
 
 def _count_best(scores: Floats, max_drop: float) -> tuple[int, bool]:

@@ -21,7 +21,7 @@ from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.metrics.request_fields import COST_FIELD, TOKEN_FIELDS
 from contracts.metrics.unit_options import IMPORTED_HISTORY_MARK
 from contracts.wire.columns import Kind
-from contracts.wire.markers import DELETED_MARKER, VERSION_MARKER
+from contracts.wire.markers import DELETED_MARKER, MARKER_PREFIX, VERSION_MARKER
 from signals.changed_data.watch import DataWatch, EventSource, WatchedField
 from sinks.formats.arrays import (
     Booleans,
@@ -31,7 +31,7 @@ from sinks.formats.arrays import (
     is_run_start,
     to_microseconds,
 )
-from unit_metrics.kernel.arrays import Floats, hash_rows
+from unit_metrics.kernel.arrays import Floats, hash_rows, is_set
 from unit_metrics.kernel.duplicates import rank_versions
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
 from unit_metrics.kernel.event_rows import read_unit_hashes
@@ -88,14 +88,16 @@ class SampledEvents:
 
     def field_names(self, column: str) -> DictionaryColumn:
         """Return the set of names that each event has in `values` or `attributes`."""
-        return self.texts(column).map_to_values(lambda names: frozenset(names.split(_SEPARATOR) if names else ()))
+        return self.texts(column).map_to_values(_split_names)
 
     def values_of(self, field: WatchedField) -> Floats:
         """Return a metric's field; NaN where it is absent."""
         return self.numbers(_column_of(field))
 
     def at(self, rows: Booleans | Integers) -> SampledEvents:
-        return SampledEvents(self.rows.take(np.flatnonzero(rows) if rows.dtype == bool else rows))
+        if rows.dtype == bool:
+            return self if rows.all() else self.at(np.flatnonzero(rows))
+        return SampledEvents(self.rows.take(rows))
 
     def once_per_hour(self) -> SampledEvents:
         """Keep each unit's first event of an hour, so that one user's batch job is no change."""
@@ -131,9 +133,10 @@ class EventSample:
 
     def events_of(self, source: EventSource) -> SampledEvents | None:
         """Return the events that count, which a deleted database row does not; None if there are none."""
-        table = self.tables.get(source)
-        counted = None if table is None else table.filter(~pc.field("is_deleted"))
-        return SampledEvents(counted) if counted else None
+        if source not in self.tables:
+            return None
+        events = SampledEvents(self.tables[source])
+        return events.at(~is_set(events.rows["is_deleted"])) or None
 
     @property
     def newest(self) -> int:
@@ -209,7 +212,9 @@ class _Batch:
             "checksum": events.rows["checksum"].fill_null(0),
             "is_deleted": ~np.isnan(deleted),
         }
-        if is_exposure and "model_route" in heavy:
+        if not is_exposure:
+            columns["values"] = _join_names(events.rows["values"])
+        elif "model_route" in heavy:
             columns["model"] = DictionaryColumn.encode(events.rows["model_route"]).map_to_strings()
         for field in fields:
             columns |= _describe_field(events, field)
@@ -233,8 +238,6 @@ def _column_of(field: WatchedField) -> str:
 def _describe_field(events: NamedEvents, field: WatchedField) -> dict[str, pa.Array | np.ndarray]:
     """Return the columns that the tests of a field need."""
     columns: dict[str, pa.Array | np.ndarray] = {}
-    if field.use != "attribute":
-        columns["values"] = _join_names(events.rows["values"])
     if field.use != "value":
         columns["attributes"] = _join_names(events.rows["attributes"])
     if field.use == "value":
@@ -262,6 +265,10 @@ def _join_names(maps: pa.Array | pa.ChunkedArray) -> pa.Array:
     return pc.binary_join(
         pa.ListArray.from_arrays(entries.offsets, keys.cast(pa.string())), _SEPARATOR
     ).dictionary_encode()
+
+
+def _split_names(names: str | None) -> frozenset[str]:
+    return frozenset(name for name in (names or "").split(_SEPARATOR) if name and not name.startswith(MARKER_PREFIX))
 
 
 def _choose(groups: Integers, time: Integers, unit: Integers) -> Integers:

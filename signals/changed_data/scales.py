@@ -92,7 +92,7 @@ def find_changed_scale(
             affected = sizes.at(is_affected)
             scores, run = _find_run(affected, step)
 
-            is_done = find_habit(affected.time, scores, run)
+            is_done = find_habit(affected.time, scores, run.alarm, _MAX_DROP)
             if is_done is None:
                 change = _describe(field, measure, affected, run, step)
                 change = replace(change, variations=variations, has_flag=has_flag)

@@ -39,7 +39,7 @@ def review(
     watch = DataWatch.of(contract)
     for signal in known:
         change = current.get(signal.rule)
-        if signal.ended is None and not signal.is_about_unreadable_values and (change is None or change.is_over):
+        if signal.ended is None and signal.is_about_change and (change is None or change.is_over):
             summary = summarise_change(watch, change) if change else signal.summary
             yield signal.model_copy(update={"ended": max(newest_event, signal.time), "summary": summary})
 

@@ -11,6 +11,7 @@ from contracts.text.one_line import safe_text
 from contracts.times import format_time
 from signals.changed_data.change import DataChange
 from signals.changed_data.watch import DataWatch, WatchedField
+from signals.signal import BEFORE_REPAIR
 
 _SECOND: Final = 1_000_000
 
@@ -18,7 +19,7 @@ _SECOND: Final = 1_000_000
 def summarise_change(watch: DataWatch, change: DataChange) -> str:
     """Return the summary of a signal."""
     repair = describe_repair(watch, change)
-    return describe_change(change) + (f"; if that is a fault, {repair}" if repair else "")
+    return describe_change(change) + (BEFORE_REPAIR + repair if repair else "")
 
 
 def describe_change(change: DataChange) -> str:

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from contracts.errors import ContractError
 from contracts.flag_files.reader import read_flag_file
 from contracts.flags import load_contract, read_contracts
+from tests.support.pipeline.lab import FLAG
 from tests.support.pipeline.records import EXAMPLE
 
 
@@ -349,3 +350,12 @@ def test_a_damaged_example_loads_or_gives_one_line_errors(data: st.DataObject) -
     end = data.draw(st.integers(start, min(len(EXAMPLE), start + 20)))
     damaged = EXAMPLE[:start] + data.draw(_YAML | st.just("")) + EXAMPLE[end:]
     assert all("\n" not in error for error in errors(damaged))
+
+
+@pytest.mark.parametrize(
+    ("event", "problem"),
+    [("[]", "is empty"), ("[done, 7]", "must be text"), ("[ai_model_call, llm]", "a flag has one call outcome")],
+)
+def test_a_wrong_list_of_events_is_refused(event, problem):
+    with pytest.raises(ContractError, match=problem):
+        load_contract(FLAG.replace("event: done", f"event: {event}"), "route.yaml")

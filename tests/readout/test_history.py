@@ -370,3 +370,24 @@ def test_a_lost_file_of_another_flag_stops_no_readout(tmp_path):
     [file] = tmp_path.glob(f"tables/events/dt={at(-3).date()}/*")
     file.unlink()
     assert "history and other flags are not used" in said(play.read())
+
+
+@pytest.mark.nightly(except_for=["None-None"])
+@pytest.mark.parametrize("variation", [None, "control"])
+@pytest.mark.parametrize("refund_day", [None, -3, 2])
+def test_the_history_follows_an_operators_correction_unless_the_service_has_versions(tmp_path, variation, refund_day):
+    """The orders of a day were in cents. During the test, the service may have refunded one, dated then or now."""
+    play = shop(tmp_path)
+    people = users(play, 400)
+    for number, (unit, _, habit) in enumerate(people):
+        is_in_cents, is_refunded = number % 2, refund_day is not None and number == 1
+        order(play, -3, unit, habit * (100 if is_in_cents else 1), variation, eventId=unit)
+        if is_refunded:
+            order(play, refund_day, unit, 0, variation, eventId=unit, **{"evidence.version": 1})
+            play.date_last("outcomes", 2)
+        if is_in_cents:
+            marks = {"evidence.version": is_refunded + 0.001, "evidence.corrected": 1}
+            order(play, -3, unit, habit, variation, eventId=unit, **marks)
+            play.date_last("outcomes", 3)
+    run_test(play, people)
+    assert ((row(play.read(), "revenue").cuped_width or 1) < 0.3) == (refund_day is None)

@@ -84,8 +84,7 @@ def _holds_release(
     its end shows whether the acknowledgement has covered them all.
     """
     if review is None:
-        is_asked_by_readout = signal.doubted_check or (signal.is_about_data and not signal.is_about_unreadable_values)
-        return signal.is_open(now) and not is_asked_by_readout
+        return signal.is_open(now) and not (signal.doubted_check or signal.is_about_change)  # the readout asks itself
 
     is_open_issue = signal.is_severe_issue and signal.is_open(now)
     if review.acknowledgement is not None and not is_open_issue:

@@ -1,4 +1,4 @@
-"""A metric's field that loses its values raises one warning, with the field and its new type."""
+"""A metric's field that becomes unreadable raises one warning, with the field and its new type."""
 
 import asyncio
 import json
@@ -11,7 +11,7 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import ContractBook, load_contract
 from contracts.times import format_time
 from pipeline.guard.signal_publisher import SignalPublisher
-from pipeline.guard.value_watch import ValueWatch
+from pipeline.guard.type_watch import TypeWatch
 from pipeline.validate.decoder import BatchDecoder
 from runtime.clock import Clock
 from runtime.settings import Settings
@@ -19,10 +19,7 @@ from signals.store import SignalStore
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import FLAG, NOON, arrived
 
-COST = (
-    "    cost: {event: ai_model_call, field: estimatedCost, kind: mean, aggregate: sum, window: 1h, goal: decrease}\n"
-)
-BOOK = ContractBook([load_contract(FLAG + COST, "route.yaml")])
+BOOK = ContractBook([load_contract(FLAG, "route.yaml")])
 ABSENT = object()
 
 
@@ -35,8 +32,8 @@ class Service:
         self._offsets = count()
         self.restart_worker()
 
-    def restart_worker(self, cpu_share=1e9):
-        self.watch = ValueWatch(SignalPublisher(Settings(), self.store, Clock()), cpu_share)
+    def restart_worker(self):
+        self.watch = TypeWatch(SignalPublisher(Settings(), self.store, Clock()))
         self.watch.set_contracts(BOOK)
 
     def send(self, values, variation="candidate", step=MINUTE, field="resolved", **more):
@@ -47,7 +44,8 @@ class Service:
             event |= {"flagKey": "route", "variation": variation} if variation else {}
             event |= {} if value is ABSENT else {field: value}
             records.append(arrived(next(self._offsets), json.dumps(event).encode()))
-        self.watch.observe(BatchDecoder(BOOK, 1 << 20, DAY).decode("outcome", "outcomes", records, self.now))
+        decoded = BatchDecoder(BOOK, 1 << 20, DAY).decode("outcome", "outcomes", records, self.now)
+        self.watch.observe(decoded, decoded.count_odd_fields())
         return self
 
     def open_signals(self, later=0):
@@ -73,7 +71,7 @@ def test_a_field_of_another_type_raises_one_warning_with_that_type(service, vari
         "so there are no values for resolved"
     )
     assert [(signal.severity, signal.rule) for signal in service.store.all()] == [("warning", "field:done.resolved")]
-    assert [*service.watch.lost_fields(service.now)] == [(("route", "done", "resolved"), form)]
+    assert [*service.watch.unreadable_fields()] == [(("route", "done", "resolved"), form)]
 
 
 @pytest.mark.nightly
@@ -88,10 +86,6 @@ def test_a_field_of_another_type_raises_one_warning_with_that_type(service, vari
         pytest.param(["a"] * 9 + [True], MINUTE, False, id="values are back"),
         pytest.param(["true", "0"] * 9, MINUTE, False, id="readable texts"),
         pytest.param([ABSENT] * 200, MINUTE, False, id="never there"),
-        pytest.param(([ABSENT] + [True] * 9) * 100 + [ABSENT] * 8, MINUTE, False, id="eight absences after 90%"),
-        pytest.param(([ABSENT] + [True] * 9) * 100 + [None] * 9, MINUTE, True, id="nine absences after 90%"),
-        pytest.param([ABSENT] * 24 + [True] * 76 + [ABSENT] * 99, MINUTE, True, id="76% had it"),
-        pytest.param([ABSENT] * 25 + [True] * 75 + [ABSENT] * 99, MINUTE, False, id="optional"),
     ],
 )
 @pytest.mark.parametrize("batch", [7, 2_000])
@@ -99,14 +93,6 @@ def test_a_warning_needs_a_lasting_loss(service, values, step, warns, batch):
     for start in range(0, len(values), batch):
         service.send(values[start : start + batch], step=step)
     assert len(service.open_signals()) == warns
-
-
-@pytest.mark.slow
-def test_a_worker_without_time_to_spare_still_sees_the_newest_batch(service):
-    service.restart_worker(cpu_share=0)
-    for _ in range(300):
-        service.send([True])
-    assert service.send(["a"] * 5).open_signals()
 
 
 def test_the_warning_names_the_variation_if_another_has_values(service):
@@ -151,10 +137,3 @@ def test_the_warning_ends_a_day_after_the_last_event_or_with_its_metric(service)
     assert service.send(["a"] * 5, step=DAY).open_signals()
     service.watch.set_contracts(ContractBook())
     assert not service.open_signals()
-
-
-@pytest.mark.parametrize(("answer", "warns"), [({}, False), ({"refused": False}, True)])
-def test_only_answered_calls_are_expected_to_have_a_cost(service, answer, warns):
-    call = {"event": "ai_model_call", "field": "estimatedCost"}
-    service.send([0.01] * 50, **call).send([ABSENT] * 50, **call, **answer)
-    assert bool(service.open_signals()) == warns

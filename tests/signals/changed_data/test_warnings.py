@@ -1,0 +1,107 @@
+"""Workers raise one warning for a change, whenever they restart, and end it with the change."""
+
+from dataclasses import dataclass
+
+import pytest
+
+from cli.signals.questions import confirm_change
+from contracts.times import to_microseconds
+from signals.backtest.data_changes import find_data_warnings
+from signals.evaluation.data_changes import DataChangeEvaluator
+from signals.signal import SignalScope
+from signals.store import Acknowledgement, SignalStore
+from tests.support.readout.releases import MINUTE, Play, at
+
+pytestmark = pytest.mark.slow
+
+
+@dataclass
+class Worker:
+    play: Play
+    restarts: bool = False
+
+    def __post_init__(self):
+        self.evaluator = None
+        self.send(0, 1)
+
+    def send(self, since, until, field="solved", cost=1, only=None, count=None):
+        for day, unit, variation in self.play.units(since, until, count or round(200 * (until - since))):
+            is_changed = only in {None, variation}
+            self.play.expose(day, unit, variation)
+            values = {field if is_changed else "solved": True, "cost": cost if is_changed else 1}
+            self.play.send("outcomes", day + MINUTE, unit, variation, event="done", **values)
+        return self
+
+    def look(self, day=None, postponed=()):
+        """Return the rule of each signal that begins or ends, and whether it is open."""
+        self.play.work()
+        if self.restarts or not self.evaluator:
+            self.evaluator = DataChangeEvaluator(self.play.storage, SignalStore(self.play.storage))
+        now = to_microseconds(at(day or self.play.now))
+        self.signals = [*self.evaluator.evaluate([self.play.contract()], now, postponed)]
+        return [(signal.rule, signal.ended is None) for signal in self.signals]
+
+
+@pytest.fixture
+def worker(tmp_path):
+    return Worker(Play(tmp_path))
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_warning_begins_once_and_ends_with_the_times_of_its_repair(tmp_path, restarts):
+    worker = Worker(Play(tmp_path), restarts)
+    assert worker.look() == []
+    assert worker.send(1, 1.2, cost=100).look() == [("scale:done.cost", True)]
+    [warning] = worker.signals
+    assert (warning.severity, warning.variation, warning.asks_for_stop) == ("warning", None, False)
+    assert warning.summary.endswith("--until TIME_OF_THE_FIX --scale cost=0.01 --why 'wrong unit'")
+    assert worker.send(1.2, 1.5, cost=100).look() == []
+
+    assert worker.send(1.5, 1.7).look() == [("scale:done.cost", False)]
+    assert f"--since {at(1 + MINUTE):%FT%TZ} --until {at(1.495 + MINUTE):%FT%H:%M}" in worker.signals[0].summary
+    assert worker.send(1.7, 2).look() == []
+
+    # Later, the wrong values are the oldest that a worker reads, so the right ones look like a change.
+    assert worker.send(11, 11.1).look() == []
+    assert worker.send(11.1, 11.5, "is_solved").look() == [("field:done.solved", True)]
+
+
+def test_a_warning_ends_a_day_after_its_last_event_or_with_its_metric(worker):
+    assert worker.send(1, 1.1, "is_solved").look() == [("field:done.solved", True)]
+    assert worker.look(day=2) == []
+    assert worker.look(day=2.2) == [("field:done.solved", False)]
+
+    assert worker.send(2.2, 2.5).send(2.5, 2.7, "is_solved").look() == [("field:done.solved", True)]
+    worker.play.edit(metrics={"cost": worker.play.fields["metrics"]["cost"]}, primaryMetric="cost", guardrailMetrics=[])
+    assert worker.look() == [("field:done.solved", False)]
+
+
+def test_a_warning_ends_when_its_variation_is_rolled_back(worker):
+    assert worker.send(1, 1.3, "is_solved", only="candidate").look() == [("field:done.solved", True)]
+    assert "in done of candidate is absent" in worker.signals[0].summary
+    worker.play.traffic(1.3, 2, 120, {"control": 1})
+    assert worker.look() == [("field:done.solved", False)]
+
+
+def test_an_acknowledgement_ends_a_warning_but_covers_no_later_change(worker):
+    worker.send(1, 1.2, cost=100).look()
+    acknowledgement = Acknowledgement(time=to_microseconds(at(1.3)), why="a new price", by="me")
+    confirm_change(worker.play.storage, worker.signals[0], acknowledgement)
+    assert worker.send(1.2, 1.4, cost=100).look() == [("scale:done.cost", False)]
+    assert worker.play.read().questions == []
+
+    assert worker.send(1.4, 2).send(2, 2.2, cost=100).look() == [("scale:done.cost", True)]
+    assert len(worker.play.read().questions) == 1
+
+
+def test_a_field_that_may_have_become_text_waits_for_that_warning(worker):
+    scope = SignalScope("route", "field:done.solved", None, None)
+    assert worker.send(1, 1.1, "is_solved").look(postponed=[scope]) == []
+    assert worker.look() == [("field:done.solved", True)]
+
+
+def test_a_backtest_sees_a_change_with_the_past_before_its_start(worker):
+    worker.send(1, 1.1, "is_solved").send(1.1, 2).play.work()
+    starts = (to_microseconds(at(day)) for day in (1, 1.5))
+    found = [find_data_warnings(worker.play.root, worker.play.contract(), since, since * 2) for since in starts]
+    assert [[signal.rule for signal in signals] for signals in found] == [["field:done.solved"], []]
