@@ -75,9 +75,9 @@ def find_lost_field(watch: DataWatch, field: WatchedField, events: SampledEvents
         return
 
     # A variation that never had the field loses nothing, also if it gets all users back.
-    variations = np.unique(use.variation.codes[use.has_field])
-    is_left = np.isin(use.variation.codes, variations)
-    groups = [use.variation.codes == code for code in variations if len(variations) > 1]
+    codes = np.unique(use.variation.codes[use.has_field])
+    is_left = np.isin(use.variation.codes, codes)
+    groups = [use.variation.codes == code for code in codes if len(codes) > 1]
     for is_in_group in [is_left.copy(), *groups]:
         while alarm := _find_alarm(rest := use.at(is_left & is_in_group)):
             scores = _score(rest.has_field, alarm.usual_share)

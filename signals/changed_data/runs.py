@@ -43,17 +43,18 @@ def find_habit(time: Integers, scores: Floats, alarm: int, max_drop: float) -> B
     """Return the events in the hours of a daily habit that explains an alarm; None if there is no such habit.
 
     For example, a nightly job sends the same event without its field. A habit shows on three days at the time of the
-    alarm, and ends within each of these days.
+    alarm, and events are as usual before and after it on each of these days.
     """
     day, time_of_day = np.divmod(time - time[alarm] + _NEAR, DAY)
     is_near = time_of_day < 2 * _NEAR
     needed = _highest_total(scores[is_near & (day == 0)]) / 3
 
     days = np.split(np.arange(len(time)), np.flatnonzero(np.diff(day)) + 1)
+    has_ended = [_highest_total(-scores[rows[~is_near[rows]]]) >= max_drop / 2 for rows in days]
     usual_days = [
         rows
-        for rows in days
-        if _highest_total(scores[rows[is_near[rows]]]) >= needed and _highest_total(-scores[rows]) >= max_drop / 2
+        for rows, had_ended, ends in zip(days, [True, *has_ended], has_ended, strict=False)
+        if had_ended and ends and _highest_total(scores[rows[is_near[rows]]]) >= needed
     ]
     if len(usual_days) < _HABIT_DAYS or needed <= 0:
         return None

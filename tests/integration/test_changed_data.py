@@ -142,7 +142,7 @@ def test_a_running_worker_warns_until_the_change_is_acknowledged(bootstrap, tmp_
     deployment.publish(visits(DEPLOY - 4 * HOUR, DEPLOY))
     with deployment.worker():
         deployment.publish(visits(DEPLOY, FIX, DEPLOYS["cents"]))
-        until(lambda: deployment.signals(), 120, "the warning")
+        until(deployment.signals, 120, "the warning")
         [warning] = store.all()
         assert "--scale amount=0.01" in " ".join(deployment.evidence("status").stdout.split())
 

@@ -58,7 +58,7 @@ def test_a_healthy_service_is_never_warned(habit):
         (
             "the primary metric's field is renamed for a day",
             "the field solved in task_done is absent, and is_solved comes instead",
-            "run evidence correct --event task_done --since 2026-06-02T10:00:00Z --rename is_solved=solved --why renamed",
+            "evidence correct --event task_done --since 2026-06-02T10:00:00Z --rename is_solved=solved --why renamed",
         ),
         ("half of the pods drop that field", "the field solved in task_done is in 5", None),
         (

@@ -17,6 +17,8 @@ pytestmark = pytest.mark.slow
 
 @dataclass
 class Worker:
+    """Looks for changes in a service that has run for a day."""
+
     play: Play
     restarts: bool = False
 
@@ -24,8 +26,8 @@ class Worker:
         self.evaluator = None
         self.send(0, 1)
 
-    def send(self, since, until, field="solved", cost=1, only=None, count=None):
-        for day, unit, variation in self.play.units(since, until, count or round(200 * (until - since))):
+    def send(self, since, until, field="solved", cost=1, only=None):
+        for day, unit, variation in self.play.units(since, until, round(200 * (until - since))):
             is_changed = only in {None, variation}
             self.play.expose(day, unit, variation)
             values = {field if is_changed else "solved": True, "cost": cost if is_changed else 1}
