@@ -339,7 +339,7 @@ groups:
           or on (flag_key) (max by (flag_key, event, field, type) (evidence_valueless_fields) == 1)
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.flag_key }} gets no values: {{ $labels.field }} in {{ $labels.event }} is {{ $labels.type }}."
+          summary: "{{ $labels.flag_key }} gets no values: {{ with $labels.field }}{{ . }} in {{ end }}{{ $labels.event }} is {{ $labels.type }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemetricwithoutvalues'
 
       - alert: EvidenceTopicLosesEvents
@@ -500,18 +500,29 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceexcludedusersfailing'
           dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
 
+      - alert: EvidenceScaleChanged
+        expr: >-
+          evidence:signals:open{severity="warning", rule=~"scale:.*"}
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) evidence:signals:open{severity="warning", rule=~"scale:.*"}
+        labels: {severity: ticket}
+        annotations:
+          summary: "A number that {{ $labels.flag_key }} reads may have another unit: {{ $labels.rule }}."
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencescalechanged'
+          dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
+
       - alert: EvidenceTelemetryMissing
         expr: >-
           (
             max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceTelemetryMissing"})
-            and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
-            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"(field|scale):.*|.*:(slow|expensive)"}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"(field|scale):.*|.*:(slow|expensive)"})
           )
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
           or on (flag_key) (
             max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceTelemetryMissing"})
-            and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
-            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"(field|scale):.*|.*:(slow|expensive)"}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"(field|scale):.*|.*:(slow|expensive)"})
           )
         keep_firing_for: 1h
         labels: {severity: ticket}

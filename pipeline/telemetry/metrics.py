@@ -65,7 +65,7 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_valueless_fields": PrometheusMetric(
         "gauge",
         ("flag_key", "event", "field", "type"),
-        "1 for a metric's field that has lost its values while its events arrive, with its new type or `absent`.",
+        "1 for a lost field, attribute or event of the flag file, with its new type, `absent` or `replaced`.",
     ),
     "evidence_unacknowledged_seconds": PrometheusMetric(
         "gauge", (), "Age of the oldest dead letter or copy that no broker has accepted; checkpoints wait for it."

@@ -12,7 +12,6 @@ from contracts.releases.step_log import newest_records
 from contracts.releases.steps import BY_PLAN, BY_RESPONDER, Step
 from contracts.times import MAX_TIME, to_datetime, to_microseconds
 from signals.incidents import INCIDENT_GAP, Incident
-from signals.lost_values import is_about_values
 from signals.responses import AFTER_RETURN, BY_UNKNOWN, MAX_STRAY_REQUESTS, RollbackEvent, RollbackRecord
 from signals.stories.spans import MIN_PAUSE, PROPAGATION_TIME, IncidentTraffic, TrafficSpan, find_spans
 
@@ -71,7 +70,7 @@ class Story:
     def is_about_traffic(self) -> bool:
         """Whether the end of the requests would end the harm. That is not so if data is missing or has changed."""
         signals = self.incident.signals
-        about_data = [signal.kind == "telemetry_missing" or is_about_values(signal) for signal in signals]
+        about_data = [signal.kind == "telemetry_missing" for signal in signals]
         return bool(self.records) or not all(about_data)
 
     @cached_property

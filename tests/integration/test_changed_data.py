@@ -123,7 +123,8 @@ def test_the_printed_repair_gives_the_figures_of_a_lake_without_the_fault(bootst
     deployment.read_to_end()
     [warning] = deployment.signals()
     assert (warning.severity, warning.ended) == ("warning", None)
-    assert len(read(deployment)["questions"]) == 1
+    _, repair = warning.summary.split("if that is a fault, ")
+    assert repair in deployment.evidence("readout", "route", "--json").stdout
 
     deployment.publish(visits(FIX, NOW))
     follow(deployment, warning.summary)
