@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from contracts.durations import Instant
 from contracts.flags import Contract
+from signals.backtest.events import BacktestEvents
 from signals.changed_data.reading import read_changes, read_sample
 from signals.changed_data.runs import PAST
 from signals.changed_data.warnings import warn_of
@@ -18,20 +18,20 @@ from unit_metrics.tasks.engine import LocalEngine
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
 
 
-def find_data_warnings(lake: str | Path, contract: Contract, since: Instant, until: Instant) -> list[Signal]:
-    """Return a warning for each change in a span that is not repaired."""
+def find_data_warnings(lake: str | Path, contract: Contract, events: BacktestEvents) -> list[Signal]:
+    """Return a warning for each change during a backtest that is not repaired."""
     location = location_of(lake)
     watch = DataWatch.of(contract)
-    with_past = TimeSpan(max(since - PAST, 0), until)
+    with_past = TimeSpan(max(events.since - PAST, 0), events.until)
 
     def read() -> list[Signal]:
         flag = LakePart(location, list_snapshot(open_storage(location), contract.flag_key))
         with SnapshotReader.open(flag, LocalEngine, selection=TimeSelection([with_past])) as reader:
-            changes = read_changes(reader, watch, read_sample(reader, watch, with_past))
+            changes = read_changes(reader, watch, read_sample(reader, watch, with_past, events.event_count))
         return [
             warn_of(contract, change).model_copy(update={"ended": change.span.until if change.is_over else None})
             for change in changes
-            if change.span.until > since
+            if change.span.until > events.since
         ]
 
     return retry_on_compaction(read)

@@ -25,8 +25,7 @@ def with_usual_past(
     lake: str | Path, detectors: Sequence[Detector[Any]], events: BacktestEvents, progress: Progress = no_progress
 ) -> BacktestEvents:
     """Add each variation's hours, the flag's closures before the first event, and the changes of its data."""
-    warnings = find_data_warnings(lake, detectors[0].contract, events.since, events.until)
-    events = replace(events, data_warnings=warnings)
+    events = replace(events, data_warnings=find_data_warnings(lake, detectors[0].contract, events))
     learners = [rule for rule in detectors if isinstance(rule, GrossHarmDetector | MissingTelemetryDetector)]
     if not learners:
         return events

@@ -70,9 +70,9 @@ def find_lost_field(watch: DataWatch, field: WatchedField, events: SampledEvents
     """Yield the times in which a field is lost: in all variations, and then in single ones."""
     if field.source.has_calls:
         events = events.at(events.numbers("is_answer"))
-    use = _read_use(watch, field, events.once_per_hour())
-    if use.has_field.all():
+    if _read_use(watch, field, events).has_field.all():
         return
+    use = _read_use(watch, field, events.once_per_hour)
 
     # A variation that never had the field loses nothing, also if it gets all users back.
     codes = np.unique(use.variation.codes[use.has_field])

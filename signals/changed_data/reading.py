@@ -8,11 +8,12 @@ import pyarrow as pa
 
 from contracts.wire.columns import KINDS
 from signals.changed_data.change import DataChange
-from signals.changed_data.sample import EventSample, columns_of
+from signals.changed_data.sample import ENOUGH_EVENTS, EventSample, columns_of
 from signals.changed_data.search import find_changes
 from signals.changed_data.watch import DataWatch
 from sinks.formats.arrays import to_microseconds
 from sinks.formats.digests import digest_of
+from sinks.snapshot import group_partitions
 from sinks.time_selection import TimeSelection
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.batches import filter_batch
@@ -21,10 +22,16 @@ from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 
 
-def read_sample(reader: SnapshotReader, watch: DataWatch, span: TimeSpan) -> EventSample:
-    """Return the sample of a span. Of a large flag it reads only the first part, whose units are a random choice."""
-    [sample] = replace(reader, parts=reader.parts[:1]).map(_SampleTask(watch, span), "Looking for changed data")
-    return sample
+def read_sample(reader: SnapshotReader, watch: DataWatch, span: TimeSpan, event_count: int) -> EventSample:
+    """Return the sample of a span. Of a flag with many events, it reads only some partitions: a random choice of units.
+
+    `event_count` is the flag's own, since its files may have far more events of other flags.
+    """
+    snapshot = reader.whole.snapshot
+    first, *others = group_partitions(snapshot, max(snapshot.rows * ENOUGH_EVENTS // max(event_count, 1), 1))
+    if others:
+        reader = replace(reader, parts=[replace(reader.whole, snapshot=first, opened=None)])
+    return EventSample.merge(reader.map(_SampleTask(watch, span), "Looking for changed data"))
 
 
 def read_changes(reader: SnapshotReader, watch: DataWatch, sample: EventSample) -> list[DataChange]:

@@ -41,7 +41,7 @@ class _NamedEvents(NamedTuple):
     def of(cls, events: SampledEvents) -> _NamedEvents:
         fields = events.field_names("values")
         usual_fields = fields.values[int(np.bincount(fields.codes).argmax())]
-        return cls(events.time if len(events) == MAX_UNREAD_EVENTS else events.once_per_hour().time, usual_fields)
+        return cls(events.time if len(events) == MAX_UNREAD_EVENTS else events.once_per_hour.time, usual_fields)
 
 
 def find_replaced_event(watch: DataWatch, source: EventSource, sample: EventSample) -> Iterator[DataChange]:
@@ -49,7 +49,7 @@ def find_replaced_event(watch: DataWatch, source: EventSource, sample: EventSamp
     events, exposures = sample.events_of(source), sample.events_of(EXPOSURES)
     if events is None or exposures is None:
         return
-    time, visits = events.once_per_hour().time, exposures.once_per_hour().time
+    time, visits = events.once_per_hour.time, exposures.once_per_hour.time
     own = _NamedEvents.of(events)._replace(time=time)
 
     # Silence number n follows event number n. The last one lasts up to the newest visit.

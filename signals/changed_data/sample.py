@@ -5,7 +5,6 @@ order of reading, so samples of files merge into the sample of all, and an event
 the unit and the time of its original, and takes its place.
 """
 
-import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -28,16 +27,20 @@ from sinks.formats.arrays import (
     DictionaryColumn,
     Integers,
     as_entry_lists,
+    equals_neighbour,
     is_run_start,
     to_microseconds,
 )
-from unit_metrics.kernel.arrays import Floats, hash_rows, is_set
+from unit_metrics.kernel.arrays import Floats, hash_rows, is_set, number_hashes
 from unit_metrics.kernel.duplicates import rank_versions
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
 from unit_metrics.kernel.event_rows import read_unit_hashes
 
 _SLOT: Final = 5 * MINUTE
 _UNITS_PER_SLOT: Final = 6
+
+ENOUGH_EVENTS: Final = 300_000
+"""Once a flag's partitions have so many events, further partitions need not be read."""
 
 UNREAD_OUTCOMES: Final = EventSource("outcome")
 UNREAD_GUARDRAILS: Final = EventSource("guardrail")
@@ -99,10 +102,11 @@ class SampledEvents:
             return self if rows.all() else self.at(np.flatnonzero(rows))
         return SampledEvents(self.rows.take(rows))
 
+    @cached_property
     def once_per_hour(self) -> SampledEvents:
-        """Keep each unit's first event of an hour, so that one user's batch job is no change."""
-        _, firsts = np.unique(hash_rows(self.numbers("unit"), self.time // HOUR), return_index=True)
-        return self.at(np.sort(firsts))
+        """Each unit's first event of an hour. So one user's batch job is no change."""
+        numbers = number_hashes(hash_rows(self.numbers("unit"), self.time // HOUR))
+        return self.at(is_run_start(np.maximum.accumulate(numbers)))
 
 
 @dataclass(frozen=True)
@@ -110,6 +114,7 @@ class EventSample:
     """Some events of each source of a flag."""
 
     tables: Mapping[EventSource, pa.Table]
+    is_merged: bool = False
 
     @classmethod
     def of(cls, watch: DataWatch, events: pa.Table | pa.RecordBatch, *, keeps_all: bool = False) -> Self:
@@ -125,18 +130,25 @@ class EventSample:
 
     @classmethod
     def merge(cls, samples: Iterable[EventSample], *, keeps_all: bool = False) -> Self:
-        parts: dict[EventSource, list[pa.Table]] = {}
+        parts: dict[EventSource, list[EventSample]] = {}
         for sample in samples:
-            for source, table in sample.tables.items():
-                parts.setdefault(source, []).append(table)
-        return cls({source: _merge(source, tables, keeps_all=keeps_all) for source, tables in parts.items()})
+            for source in sample.tables:
+                parts.setdefault(source, []).append(sample)
+
+        tables = {}
+        for source, own in parts.items():
+            first, *others = (sample.tables[source] for sample in own)
+            is_done = own[0].is_merged and not others
+            tables[source] = first if is_done else _merge(source, [first, *others], keeps_all=keeps_all)
+        return cls(tables, is_merged=True)
 
     def events_of(self, source: EventSource) -> SampledEvents | None:
         """Return the events that count, which a deleted database row does not; None if there are none."""
-        if source not in self.tables:
-            return None
-        events = SampledEvents(self.tables[source])
-        return events.at(~is_set(events.rows["is_deleted"])) or None
+        return self._counted.get(source) or None
+
+    @cached_property
+    def _counted(self) -> dict[EventSource, SampledEvents]:
+        return {source: SampledEvents(rows).at(~is_set(rows["is_deleted"])) for source, rows in self.tables.items()}
 
     @property
     def newest(self) -> int:
@@ -290,23 +302,21 @@ def _choose(groups: Integers, time: Integers, unit: Integers) -> Integers:
 def _merge(source: EventSource, tables: list[pa.Table], *, keeps_all: bool) -> pa.Table:
     """Return the sample of several samples, in order of time, with the last version of each event."""
     rows = SampledEvents(pa.concat_tables(tables).unify_dictionaries().combine_chunks())
-    groups = rows.texts("name").zip_with(rows.texts("variation")).map_to_integers(_hash_label)
+    labels = rows.texts("name").zip_with(rows.texts("variation"))
+    numbers = {label: number for number, label in enumerate(sorted(labels.values))}
+    groups = labels.map_to_integers(lambda *label: numbers[label])
     unit, version, checksum = map(rows.numbers, ("unit", "version", "checksum"))
 
-    kept = np.arange(len(rows))
-    if not keeps_all:
-        kept = _choose(np.unique(groups, return_inverse=True)[1], rows.time, unit)
-    kept = kept[np.lexsort([column[kept] for column in (checksum, -version, groups, unit, rows.time)])]
+    kept = np.arange(len(rows)) if keeps_all else _choose(groups, rows.time, unit)
+    kept = kept[np.argsort(rows.time[kept])]
+    is_tied = equals_neighbour(rows.time[kept])  # a sort of all rows by five columns would take most of the time
+    tied = kept[is_tied]
+    kept[is_tied] = tied[np.lexsort([column[tied] for column in (checksum, -version, groups, unit, rows.time)])]
     rows = rows.at(kept[is_run_start(rows.time[kept], unit[kept], groups[kept])])
 
     if source in {UNREAD_OUTCOMES, UNREAD_GUARDRAILS}:
         rows = rows.at(_number_within(rows.texts("name").codes) < MAX_UNREAD_EVENTS)
     return rows.rows
-
-
-def _hash_label(name: str, variation: str) -> int:
-    """Return a number that orders equal times alike in each process, unlike Python's `hash`."""
-    return zlib.crc32(f"{name}{_SEPARATOR}{variation}".encode(errors="surrogatepass"))
 
 
 def _number_within(groups: Integers) -> Integers:

@@ -110,7 +110,7 @@ def _read_sizes(field: WatchedField, measure: Measure, sample: EventSample, *, o
     is_used = np.isfinite(value) & (value > 0 if measure in {"cost", "latency"} else value != 0)
     if field.source.has_calls and measure != "cost":
         is_used &= events.numbers("is_paid")
-    events = events.at(is_used).once_per_hour() if once_per_hour else events.at(is_used)
+    events = events.at(is_used).once_per_hour if once_per_hour else events.at(is_used)
     if not len(events):
         return None
 

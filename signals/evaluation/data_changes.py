@@ -17,7 +17,7 @@ from contracts.flags import Contract
 from contracts.wire.columns import KINDS
 from signals.answers import answer_files, read_answers
 from signals.changed_data.change import DataChange
-from signals.changed_data.sample import EventSample, columns_of
+from signals.changed_data.sample import ENOUGH_EVENTS, EventSample, columns_of
 from signals.changed_data.search import find_changes
 from signals.changed_data.warnings import find_current, review
 from signals.changed_data.watch import DataWatch
@@ -34,9 +34,6 @@ from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 
 _KEPT: Final = 10 * DAY
 """Seven days of past, and three in which a warning stays open."""
-
-_MAX_PAST_ROWS: Final = 500_000
-"""A flag's past is read from further partitions until it has so many events. Their units are a random choice."""
 
 _MAX_UNMERGED: Final = 20
 
@@ -147,7 +144,7 @@ class DataChangeEvaluator:
         if added:
             positions: dict[int, ReadPosition] = {}
             for manifest in manifests:
-                if lacking := [flag for flag in added.values() if flag.rows < _MAX_PAST_ROWS]:
+                if lacking := [flag for flag in added.values() if flag.rows < ENOUGH_EVENTS]:
                     self._add_events(lacking, [manifest], span, positions)
                 else:
                     self._add_events(added.values(), [manifest], TimeSpan(now, span.until), positions)

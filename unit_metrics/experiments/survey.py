@@ -110,6 +110,11 @@ class FlagSurvey:
         """Whether any flagless event is a version of a database row."""
         return any(counts.versioned for counts in self.events.values())
 
+    @property
+    def flagged_events(self) -> int:
+        """The number of events that name the flag."""
+        return sum(self.part_calls) + sum(sum(each.by_day.values()) - each.flagless for each in self.events.values())
+
     def events_of(self, metric: Metric) -> EventCounts | None:
         """Return the counts of all events that a metric reads; None if there is no such event."""
         return merge_all(map(self.events.get, metric.kinds_and_events))

@@ -32,7 +32,7 @@ def find_data_changes(
     phase_end = experiment.spans_of_states([population.phase])[-1].until
     last_window_end = min(phase_end + experiment.contract.window.minimum, ALL_TIME.until)
     read = TimeSpan(experiment.skipped_until or experiment.span.since, last_window_end)
-    sample = read_sample(population.reader, watch, read)
+    sample = read_sample(population.reader, watch, read, experiment.survey.flagged_events)
 
     def concerns_test(change: DataChange) -> bool:
         windows = (experiment.contract.metric(name).window.minimum for name in change.metrics)

@@ -6,8 +6,10 @@ import pytest
 
 from cli.signals.questions import confirm_change
 from contracts.times import to_microseconds
-from signals.backtest.data_changes import find_data_warnings
+from readout.show.web.backtest import page
+from signals.backtest import backtest, read_history, with_usual_past
 from signals.evaluation.data_changes import DataChangeEvaluator
+from signals.rules.kinds import detectors_of
 from signals.signal import SignalScope
 from signals.store import Acknowledgement, SignalStore
 from tests.support.readout.releases import MINUTE, Play, at
@@ -102,8 +104,14 @@ def test_a_field_that_may_have_become_text_waits_for_that_warning(worker):
     assert worker.look() == [("field:done.solved", True)]
 
 
-def test_a_backtest_sees_a_change_with_the_past_before_its_start(worker):
-    worker.send(1, 1.1, "is_solved").send(1.1, 2).play.work()
-    starts = (to_microseconds(at(day)) for day in (1, 1.5))
-    found = [find_data_warnings(worker.play.root, worker.play.contract(), since, since * 2) for since in starts]
-    assert [[signal.rule for signal in signals] for signals in found] == [["field:done.solved"], []]
+@pytest.mark.parametrize(("since", "rules"), [(1, ["field:done.solved"]), (1.5, [])])
+def test_a_backtest_sees_a_change_with_the_past_before_its_start(tmp_path, since, rules):
+    play = Play(tmp_path, rollbackWhen={"failing": {"failureRateAbove": "20%"}})
+    Worker(play).send(1, 1.1, "is_solved").send(1.1, 2).play.work()
+    detectors = detectors_of(play.contract())
+    history = read_history(
+        play.root, detectors, play.contract().version, *(to_microseconds(at(day)) for day in (since, 3))
+    )
+    report = backtest(detectors, with_usual_past(play.root, detectors, history))
+    assert [warning["rule"] for warning in report["changed_data"]] == rules
+    assert ("is_solved comes instead" in page(report)) == bool(rules)
