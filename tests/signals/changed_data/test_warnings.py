@@ -106,7 +106,7 @@ def test_a_field_that_may_have_become_text_waits_for_that_warning(worker):
 
 @pytest.mark.parametrize(("since", "rules"), [(1, ["field:done.solved"]), (1.5, [])])
 def test_a_backtest_sees_a_change_with_the_past_before_its_start(tmp_path, since, rules):
-    play = Play(tmp_path, rollbackWhen={"failing": {"failureRateAbove": "20%"}})
+    play = Play(tmp_path, rollbackWhen={"missing_telemetry": {"for": "1d"}})
     Worker(play).send(1, 1.1, "is_solved").send(1.1, 2).play.work()
     detectors = detectors_of(play.contract())
     history = read_history(
