@@ -30,7 +30,7 @@ from pydantic_core import PydanticCustomError
 
 from contracts.durations import Instant
 from contracts.times import MIN_TIME, format_time, parse_time
-from contracts.wire.columns import Kind
+from contracts.wire.kinds import Kind
 from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH, MAX_NUMBER, MAX_UNIT_ID_LENGTH
 from contracts.wire.markers import CALLS_FIELD, GATEWAY_MARKER
 

@@ -8,15 +8,21 @@ brackets. Fractions are truncated to microseconds. Leap seconds are refused.
 import re
 from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
-from typing import Final, Literal
-
-import numpy as np
-import numpy.typing as npt
-import pyarrow as pa
-import pyarrow.compute as pc
+from typing import TYPE_CHECKING, Final, Literal
 
 from contracts.durations import DAY, MINUTE, Instant, parse_duration
 from contracts.errors import SettingsError
+from contracts.lazy_modules import LazyModule
+
+if TYPE_CHECKING:
+    import numpy as np
+    import numpy.typing as npt
+    import pyarrow as pa
+    import pyarrow.compute as pc
+else:
+    np = LazyModule("numpy")
+    pa = LazyModule("pyarrow")
+    pc = LazyModule("pyarrow.compute")
 
 MIN_TIME: Final = 946_684_800_000_000  # 2000-01-01T00:00:00Z: earlier times come from clocks that were never set
 MAX_TIME: Final = (
@@ -42,8 +48,6 @@ _ARROW_SAFE_TIME: Final = (
     r"([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]([01][0-9]|2[0-3])(:?[0-5][0-9])?)\z"
 )
 """Times that Arrow is sure to parse; February 29 is left out. One invalid text would fail the whole cast."""
-
-_NANOSECONDS: Final = pa.timestamp("ns", tz="UTC")
 
 
 @lru_cache(maxsize=128)
@@ -101,7 +105,7 @@ def parse_times(texts: pa.StringArray) -> tuple[npt.NDArray[np.int64], npt.NDArr
     times = np.zeros(len(texts), dtype=np.int64)
     is_usual = pc.match_substring_regex(texts, _ARROW_SAFE_TIME)
     accepted = np.array(is_usual, dtype=np.bool_)
-    usual = pc.cast(texts.filter(is_usual), _NANOSECONDS).view(pa.int64()).to_numpy()
+    usual = pc.cast(texts.filter(is_usual), pa.timestamp("ns", tz="UTC")).view(pa.int64()).to_numpy()
     times[accepted] = usual // 1_000
 
     others = np.flatnonzero(~accepted)

@@ -18,7 +18,7 @@ from signals.stories.traffic import TrafficReader, windows_to_read
 from sinks.committing.archives import read_closes_backwards, table_files
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
-from sinks.formats.file_index import may_have_flag
+from sinks.formats.flag_tags import may_have_flag
 from sinks.formats.parquet import writer_checkpoint
 from sinks.formats.segments import open_segment
 from sinks.formats.tables import read_table_file

@@ -1,15 +1,17 @@
 """Reads the state of the lake and of the topics, and judges whether the pipeline works."""
 
+# ruff: noqa: PLC0415 - Arrow, NumPy and DuckDB take half of the time, and a healthy lake needs none of them
+
 import shutil
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
-from typing import Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.durations import HOUR, Duration, Instant, format_duration
+from contracts.durations import HOUR, MINUTE, Duration, Instant, format_duration
 from contracts.errors import (
     ContractError,
     DamagedFile,
@@ -23,9 +25,7 @@ from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
 from contracts.text.formatting import count_of, duration
 from contracts.times import to_microseconds
-from operations.incidents import IncidentReader
 from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_partitions
-from operations.recent_traffic import SAMPLE_SPAN, RecentTraffic
 from pipeline.checks.preflight import known_start_problems
 from pipeline.checks.retention_watch import TRUST_CLOCK, describe_overdue_deletions, known_shortfalls
 from pipeline.flag_files.directory import FlagFiles
@@ -42,6 +42,7 @@ from runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
 from runtime.kafka.topics import await_brokers, first_offsets_between, held_before, lossy_settings, offsets_of
 from runtime.settings import Settings
 from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
+from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import MAX_CLOCK_ERROR, ConfirmedTime, read_confirmed_time
@@ -49,16 +50,19 @@ from sinks.exports import MAX_DELAY, TablesExport, read_exports
 from sinks.forget_journals import unfinished_requests
 from sinks.guard_chain import ChainRecords, assess_health, unreported_workers
 from sinks.health_reader import HealthReader
-from sinks.maintenance.rewinding import is_future, needs_rewind, retention_cutoff
+from sinks.maintenance.future_times import is_future, needs_rewind, retention_cutoff
 from sinks.pipeline_health import PartitionHealth, PipelineHealth
 from sinks.retention_record import recorded_policy
-from sinks.snapshot import TableSelection
 from sinks.storage import Storage, open_storage
-from unit_metrics.views import query_tables
+from unit_metrics.lake.retries import retry_on_compaction
+
+if TYPE_CHECKING:
+    from operations.recent_traffic import RecentTraffic
 
 TIMEOUT_S: Final = 5.0
 """How long to wait for the brokers."""
 
+_RECENTLY: Final = 10 * MINUTE
 
 _MIN_FREE_BYTES: Final = 100_000_000
 """A disk counts as full if its free space is below both this size and 1% of the disk.
@@ -89,7 +93,7 @@ class _Refusals(NamedTuple):
     partition: int
     records: int
     recent: int
-    """The records within `SAMPLE_SPAN`."""
+    """The records within `_RECENTLY`."""
     first_recent_offset: int | None
 
 
@@ -244,7 +248,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
     overdue_blockers = [_overdue_blocker(overdue, now)] if overdue else []
     is_overdue_problem = overdue is not None and overdue.needs_attention
 
-    traffic = partial(RecentTraffic, storage, [*manifests.values()], now=now)
+    traffic = partial(_read_traffic, storage, [*manifests.values()], now)
     harm = [*_open_signals(storage, health, now)]
     flag_keys = {*flags.contracts.flags, *(flag for manifest in manifests.values() for flag in manifest.horizons)}
     has_all_topics = len(input_topics) == len(settings.topics)
@@ -252,7 +256,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
 
     damage = []
     try:
-        refused = _count_refused(settings.lake, now)
+        refused = _count_refused(settings.lake, manifests.values(), now)
     except DamagedFile as error:
         text, _, fix = str(error).partition("; ")
         damage.append(PipelineBlocker(f"{text}.", fix))
@@ -321,7 +325,7 @@ class _KafkaState:
     held_partitions: Mapping[str, Sequence[int]] = field(default_factory=dict)
     """By topic: the partitions that an old open transaction holds."""
     recent_offsets: Mapping[tuple[str, int], int] = field(default_factory=dict)
-    """By topic and partition: the first offset that was published within `SAMPLE_SPAN`."""
+    """By topic and partition: the first offset that was published within `_RECENTLY`."""
     lossy_settings: Sequence[TopicProblem] = ()
     relay: RelayProgress | None = None
     relay_dead_letters: int = 0
@@ -337,7 +341,7 @@ def _read_kafka(settings: Settings, storage: Storage, contracts: ContractBook, n
         kafka.held_partitions = held_before(client, kafka.topics, now - overdue_after(settings.checkpoint_interval))
         kafka.lossy_settings = lossy_settings(settings, contracts)
         with suppress(KafkaError):  # the first rejections then stand in
-            kafka.recent_offsets = first_offsets_between(client, settings.topics, now - SAMPLE_SPAN, now)
+            kafka.recent_offsets = first_offsets_between(client, settings.topics, now - _RECENTLY, now)
         try:
             memory = cache(lambda: recall_relay(settings, storage))
             kafka.relay = read_relay_progress(client, settings, now, lambda: memory().positions)
@@ -377,6 +381,11 @@ def _has_waited(partitions: Iterable[PartitionStatus], overdue_at: Instant) -> b
 
 def _open_signals(storage: Storage, health: PipelineHealth, now: Instant) -> Iterator[OngoingHarm]:
     """Yield the open signals, severe and new first. A signal is a `StoppedHarm` if its variation is rolled back."""
+    if not any(signal.is_open(now) for incident in SignalStore(storage).incidents() for signal in incident.signals):
+        return
+
+    from operations.incidents import IncidentReader
+
     statuses = IncidentReader(storage).read(now, health.complete_through)
     status_of = {signal.id: status for status in statuses for signal in status.incident.signals}
     still_open = [signal for status in statuses for signal in status.incident.signals if signal.is_open(now)]
@@ -392,10 +401,26 @@ def _open_signals(storage: Storage, health: PipelineHealth, now: Instant) -> Ite
         yield harm
 
 
-def _count_refused(lake: str, now: Instant) -> list[_Refusals]:
+def _read_traffic(storage: Storage, manifests: Sequence[Manifest], now: Instant, flag: str) -> RecentTraffic:
+    from operations.recent_traffic import RecentTraffic
+
+    return RecentTraffic(storage, manifests, flag, now)
+
+
+def _count_refused(lake: str, manifests: Iterable[Manifest], now: Instant) -> list[_Refusals]:
     """Count the records that were refused in the last hour."""
-    query = _REFUSED.format(since=now - HOUR, recently=now - SAMPLE_SPAN)
+    if not any(fate.startswith("refused") for manifest in manifests for fate in manifest.totals):
+        return []
+
+    from sinks.snapshot import TableSelection, select_tables
+
     selection = TableSelection(["refused"], since=now - HOUR)
+    if not retry_on_compaction(lambda: select_tables(open_storage(lake), selection)).files:
+        return []
+
+    from unit_metrics.views import query_tables
+
+    query = _REFUSED.format(since=now - HOUR, recently=now - _RECENTLY)
     return [*map(_Refusals._make, query_tables(lake, lambda connection: connection.sql(query).fetchall(), selection))]
 
 
@@ -432,7 +457,7 @@ def _rejected_shares(
     shares = []
     for (flag, topic), records in rejected.most_common(_MAX_SHARES):
         if records >= _MIN_REJECTED:
-            accepted = traffic(flag).count(topic, now - SAMPLE_SPAN, recent_offsets[topic])
+            accepted = traffic(flag).count(topic, now - _RECENTLY, recent_offsets[topic])
             shares.append(RejectedShare(flag, topic, records, records / (records + accepted)))
     notable = [rejection for rejection in shares if rejection.share >= _MIN_SHARE]
     return sorted(notable, key=lambda rejection: -rejection.share)

@@ -8,7 +8,7 @@ from pydantic import ValidationError
 from contracts.errors import DamagedFile
 from signals.store import Acknowledgement
 from sinks.folders import Folder
-from sinks.formats.file_index import flag_tag
+from sinks.formats.flag_tags import flag_tag
 from sinks.storage import Storage
 
 _DIRECTORY: Final = f"{Folder.SIGNALS}/answers"

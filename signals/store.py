@@ -27,7 +27,7 @@ from signals.incidents import Incident, incidents_of, signals_by_id, with_incide
 from signals.signal import Signal, SignalScope, Time
 from sinks.confirmed_time import MAX_CLOCK_ERROR
 from sinks.folders import Folder
-from sinks.formats.file_index import flag_tag
+from sinks.formats.flag_tags import flag_tag
 from sinks.storage import Storage
 
 QUIET_PERIOD: Final = 30 * MINUTE

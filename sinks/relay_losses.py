@@ -7,7 +7,7 @@ import msgspec
 
 from contracts.durations import Instant
 from contracts.errors import DamagedFile
-from contracts.wire.columns import Kind
+from contracts.wire.kinds import Kind
 from sinks.folders import Folder
 from sinks.storage import Storage
 

@@ -23,7 +23,7 @@ from sinks.committing.first_windows import merge_first_windows, read_first_windo
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, PartitionLog, SegmentRef
 from sinks.folders import Folder
-from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
+from sinks.formats.flag_tags import ANY_FLAG, flag_tag, split_tags
 from sinks.formats.parquet import writer_partition
 from sinks.formats.tables import day_of
 from sinks.storage import Storage, damaged_file_fix, parallel_map

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from contracts.durations import DAY, Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, SegmentRef
-from sinks.formats.file_index import may_have_flag
+from sinks.formats.flag_tags import may_have_flag
 from sinks.formats.tables import day_of
 
 

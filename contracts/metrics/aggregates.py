@@ -5,11 +5,16 @@ stays independent. A *reading* is the value that a metric takes from one event.
 """
 
 from collections.abc import Callable, Mapping
-from functools import partial
-from typing import Final, Literal, NamedTuple, get_args
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, get_args
 
-import numpy as np
-import numpy.typing as npt
+from contracts.lazy_modules import LazyModule
+
+if TYPE_CHECKING:
+    import numpy as np
+    import numpy.typing as npt
+else:
+    np = LazyModule("numpy")
+
 
 Aggregate = Literal["last", "first", "any", "all", "sum", "max", "min", "mean", "count", "happened"]
 
@@ -20,8 +25,8 @@ CallAggregate = Literal["each", "each_weighted"]
 
 CALL_AGGREGATES: Final[tuple[CallAggregate, ...]] = get_args(CallAggregate)
 
-_Floats = npt.NDArray[np.float64]
-_Integers = npt.NDArray[np.integer]
+type _Floats = npt.NDArray[np.float64]
+type _Integers = npt.NDArray[np.integer]
 
 
 class AggregateReduction(NamedTuple):
@@ -115,15 +120,23 @@ _FIRST: Final = AggregateReduction(
     picks="first",
 )
 _MAX: Final = AggregateReduction(
-    "max({value})", partial(_extreme_of_groups, np.maximum), partial(_fold_ranges, np.maximum), "rises", "max"
+    "max({value})",
+    lambda *groups: _extreme_of_groups(np.maximum, *groups),
+    lambda *ranges: _fold_ranges(np.maximum, *ranges),
+    "rises",
+    "max",
 )
 _MIN: Final = AggregateReduction(
-    "min({value})", partial(_extreme_of_groups, np.minimum), partial(_fold_ranges, np.minimum), "falls", "min"
+    "min({value})",
+    lambda *groups: _extreme_of_groups(np.minimum, *groups),
+    lambda *ranges: _fold_ranges(np.minimum, *ranges),
+    "falls",
+    "min",
 )
 _SUM: Final = AggregateReduction(
     "sum({value})",
     lambda values, group, sizes: np.asarray(np.bincount(group, values, len(sizes)), float),
-    partial(_fold_ranges, np.add),
+    lambda *ranges: _fold_ranges(np.add, *ranges),
     "rises",
 )
 _MEAN: Final = AggregateReduction(

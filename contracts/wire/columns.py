@@ -4,13 +4,12 @@ A row is a valid record in its right partition. The partition number is not a co
 belongs to one partition of the three copartitioned topics.
 """
 
-from typing import Final, Literal, get_args
+from typing import Final
 
 import pyarrow as pa
 
-Kind = Literal["exposure", "outcome", "guardrail"]
-KINDS: Final[tuple[Kind, ...]] = get_args(Kind)
-"""In the order of the topics in `Settings.topics`."""
+from contracts.wire.kinds import KINDS as KINDS  # noqa: PLC0414 - most users of the columns need these too
+from contracts.wire.kinds import Kind as Kind  # noqa: PLC0414
 
 TIMESTAMP: Final = pa.timestamp("us", tz="UTC")
 

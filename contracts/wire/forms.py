@@ -22,7 +22,7 @@ from pydantic_core import from_json
 from contracts.durations import Instant
 from contracts.events import MODELS, Event, ListedCall, ListedCalls, Outcome
 from contracts.times import UNSET_TIMES, epoch_time, format_time
-from contracts.wire.columns import Kind
+from contracts.wire.kinds import Kind
 from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH, MAX_NUMBER
 from contracts.wire.markers import CALLS_FIELD
 from contracts.wire.numeric_ids import guess_event_id

@@ -13,7 +13,7 @@ from typing import Final
 
 from contracts.events import MODELS
 from contracts.metrics.request_fields import CALL_FIELDS
-from contracts.wire.columns import Kind
+from contracts.wire.kinds import Kind
 from contracts.wire.markers import UNREADABLE_PREFIX
 
 EVENT_FIELDS: Final[Mapping[Kind, frozenset[str]]] = {

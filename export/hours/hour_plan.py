@@ -27,7 +27,7 @@ from export.rows.gap_rows import gap_rows
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.arrays import Booleans
 from sinks.formats.digests import digest_of
-from sinks.formats.file_index import flag_tag, may_have_flag
+from sinks.formats.flag_tags import flag_tag, may_have_flag
 from sinks.formats.tables import day_of
 from sinks.snapshot import LakeSnapshot
 from sinks.time_selection import event_times_of

@@ -21,8 +21,8 @@ from contracts.events import MODELS
 from contracts.flags import ContractBook
 from contracts.records import Header
 from contracts.times import format_time, parse_time
-from contracts.wire.columns import Kind
 from contracts.wire.forms import standardize
+from contracts.wire.kinds import Kind
 from contracts.wire.spellings import canonical_field
 from pipeline.validate.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, open_envelope
 

@@ -7,7 +7,7 @@ from typing import cast
 from contracts.dead_letters import DLQ_SUFFIX, FALLBACK_PARTITION, REASONS, DeadLetter, wrong_field
 from contracts.durations import Instant
 from contracts.errors import SettingsError, TopicsUnfit
-from contracts.wire.columns import KINDS, Kind
+from contracts.wire.kinds import KINDS, Kind
 from contracts.wire.positions import PositionSet, parse_position
 from runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from runtime.settings import Settings

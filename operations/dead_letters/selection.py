@@ -1,22 +1,25 @@
 """Selects dead letters from both places that have them: their topics first, and then the lake."""
 
+# ruff: noqa: PLC0415 - a lake without letters needs no DuckDB, which takes half of the time of `evidence dlq ls`
+
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
+from typing import Final
 
 from contracts.dead_letters import DeadLetter
 from contracts.errors import SettingsError
 from contracts.text.one_line import safe_text, shorten
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from contracts.wire.positions import PositionSet
-from operations.dead_letters.lake_letters import LakeLetters
 from operations.dead_letters.reading import DeadLetterFilter, former_topics, read_letters
 from runtime.kafka.topic_reader import TopicReader
 from runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.replay_ledger import replayed_into
-from sinks.snapshot import known_flag_keys
 from sinks.storage import open_storage
 from sinks.waivers import waived_positions
+
+_FATES_OF_LETTERS: Final = ("refused", "unjoined.late", "unjoined.no_exposure")
 
 
 def select_letters(
@@ -33,9 +36,12 @@ def select_letters(
     former = [*former_topics(settings)]
     seen = PositionSet()
     read_topics = partial(read_letters, reader, settings.topics, chosen, progress=progress, former=former, seen=seen)
-    if not newest_manifests(open_storage(settings.lake)):  # this machine may have no lake
+    manifests = newest_manifests(open_storage(settings.lake))  # this machine may have no lake
+    if not any(fate.startswith(_FATES_OF_LETTERS) for manifest in manifests for fate in manifest.totals):
         yield from read_topics(starts)
         return
+
+    from operations.dead_letters.lake_letters import LakeLetters
 
     in_lake = LakeLetters(settings.lake, chosen)
     yield from read_topics(starts)
@@ -56,6 +62,8 @@ def select_for_waiver(lake: str, chosen: DeadLetterFilter) -> Iterator[DeadLette
 
     It reads only the lake, as readouts do. Raises the errors of `query_tables`.
     """
+    from operations.dead_letters.lake_letters import LakeLetters
+
     in_lake = LakeLetters(lake, chosen)
     storage = open_storage(lake)
     waived = waived_positions(storage)
@@ -71,6 +79,8 @@ def select_for_waiver(lake: str, chosen: DeadLetterFilter) -> Iterator[DeadLette
 
 def require_one_flag(lake: str, named: Collection[str | None]) -> None:
     """Raise SettingsError if letters that name these flags concern several. A letter without a flag concerns all."""
+    from sinks.snapshot import known_flag_keys
+
     flags = {flag for flag in named if flag}
     if not all(named):
         flags |= known_flag_keys(newest_manifests(open_storage(lake)))

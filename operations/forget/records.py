@@ -9,7 +9,6 @@ from contracts.records import Record, strip_registry_framing
 from contracts.times import record_time
 from pipeline.validate.validator import extract_names
 from sinks.committing.lineage import LAKE_FILE, read_lake_id
-from sinks.maintenance.mentions import possible_ids
 from sinks.maintenance.tombstones import TombstoneStore, any_case_id, attribute_id
 from sinks.storage import Storage
 
@@ -36,6 +35,8 @@ class ForgottenRecords:
             return False
         parts = (record.key, record.value, *(value for _, value in record.headers))
         texts = [part.decode(errors="replace") for part in parts if part]
+        from sinks.maintenance.mentions import possible_ids  # noqa: PLC0415 - loads Arrow
+
         identifiers = {identifier for text in texts for identifier in possible_ids(text)}
         return self.owns(record) or self._has_any(record, {*identifiers, *map(any_case_id, identifiers)})
 

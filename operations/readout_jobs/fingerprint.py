@@ -10,7 +10,7 @@ from contracts.times import to_datetime
 from operations.readout_jobs.freshness import ReadoutInputs
 from operations.readout_jobs.inputs import ReadoutInputsReader
 from readout.observe.metadata import FlagMetadata
-from sinks.formats.file_index import may_have_flag
+from sinks.formats.flag_tags import may_have_flag
 from sinks.formats.tables import day_of
 from sinks.responder_presence import read_presences, running_responders
 from sinks.snapshot import LakeSnapshot, list_snapshot, longest_window_of

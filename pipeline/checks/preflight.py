@@ -14,7 +14,7 @@ from contracts.errors import (
 )
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
-from contracts.wire.columns import KINDS
+from contracts.wire.kinds import KINDS
 from pipeline.checks.other_readers import check_other_readers
 from pipeline.read.continuity import check_continuity, check_group, lost_offsets_error, partition_count
 from pipeline.read.reused_offsets import ReadPosition, reused_offset_error, reused_offsets

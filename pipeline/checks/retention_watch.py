@@ -1,10 +1,12 @@
 """Warns of retention periods that are too short for a test, and of overdue deletions: in logs, and for commands."""
 
+# ruff: noqa: PLC0415 - without retention, `evidence status` needs neither Arrow nor NumPy
+
 import logging
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from contracts.durations import DAY, Instant
 from contracts.errors import EvidenceError, SettingsError
@@ -13,16 +15,15 @@ from contracts.text.formatting import duration
 from pipeline.flag_files.directory import read_flag_files
 from pipeline.flag_files.in_use import read_released
 from runtime.settings import Settings
-from sinks.committing.archives import table_files
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import MAX_CLOCK_ERROR, read_confirmed_time
-from sinks.formats.tables import day_of
-from sinks.maintenance.retention import RetentionPolicy
-from sinks.retention_record import record_policy, recorded_policy
+from sinks.retention_record import RetentionPolicy, record_policy, recorded_policy
 from sinks.storage import Storage
-from unit_metrics.experiments.retention_needs import RetentionShortfall, find_shortfalls
+
+if TYPE_CHECKING:
+    from unit_metrics.experiments.retention_needs import RetentionShortfall
 
 log = logging.getLogger(__name__)
 
@@ -65,6 +66,8 @@ class RetentionWatch:
             log.warning("%s; %s", overdue, TRUST_CLOCK)
 
     def _log_shortfalls(self, manifests: Sequence[Manifest]) -> None:
+        from unit_metrics.experiments.retention_needs import find_shortfalls
+
         files = read_released(self._store).files
         for shortfall in find_shortfalls(self._policy, files, self._store, manifests, self._clock()):
             key = shortfall.flag_key, shortfall.rows
@@ -80,6 +83,9 @@ def describe_overdue_deletions(
     confirmed = read_confirmed_time(storage) if policy.deletes_rows else None
     if confirmed is None or now - confirmed.time <= MAX_CLOCK_ERROR:
         return ""
+
+    from sinks.committing.archives import table_files
+    from sinks.formats.tables import day_of
 
     due, deleted = policy.cutoffs(now), policy.cutoffs(confirmed.time)
     files = (file for manifest in manifests for file in table_files(storage, manifest))
@@ -104,6 +110,8 @@ def known_shortfalls(settings: Settings, storage: Storage, now: Instant) -> list
         policy = RetentionPolicy(settings.keep_events, settings.keep_facts)
     if not policy.deletes_rows:
         return []
+
+    from unit_metrics.experiments.retention_needs import find_shortfalls
 
     store = ContractStore(storage)
     released = read_released(store)

@@ -18,7 +18,7 @@ from pipeline.schedule.triggers import BufferLimits
 from pipeline.telemetry.metrics import WorkerMetrics
 from runtime.clock import Clock
 from runtime.kafka.fetch import PartitionFetch
-from sinks.maintenance.rewinding import is_future
+from sinks.maintenance.future_times import is_future
 
 WAIT_S: Final = 0.2
 """How often to check whether checkpoints have freed memory."""

@@ -15,7 +15,7 @@ from contracts.durations import Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import Manifest, Range
 from sinks.formats.arrays import Booleans, DictionaryColumn, map_entries, to_microseconds
-from sinks.maintenance.rewinding import is_future
+from sinks.maintenance.future_times import is_future
 from sinks.maintenance.tombstones import NOT_FORGOTTEN, TombstoneCutoff, TombstoneStore, attribute_id
 
 

@@ -37,7 +37,8 @@ from runtime.end_marks import has_reached
 from runtime.settings import Settings
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import MAX_CLOCK_ERROR
-from sinks.maintenance.rewinding import needs_rewind, rewind
+from sinks.maintenance.future_times import needs_rewind
+from sinks.maintenance.rewinding import rewind
 from sinks.maintenance.rewriting import PartitionRewriter
 from sinks.storage import is_bucket
 

@@ -27,8 +27,8 @@ from pydantic_core import from_json, to_json
 from contracts.dead_letters import Reason, ValidationProblem, problem
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook, variations_serving
 from contracts.records import Headers, strip_registry_framing
-from contracts.wire.columns import Kind
 from contracts.wire.forms import Json
+from contracts.wire.kinds import Kind
 from contracts.wire.surrogates import replace_half_pairs
 
 NO_FLAGS: Final = ContractBook()

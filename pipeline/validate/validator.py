@@ -21,7 +21,6 @@ from contracts.events import UNASSIGNED_EVENT, Event, Guardrail, Outcome
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook, variations_serving
 from contracts.records import Headers, Record, TruncatedValue
 from contracts.times import MAX_TIME, MIN_TIME, epoch_time, parse_time, record_time
-from contracts.wire.columns import KINDS, Kind
 from contracts.wire.forms import (
     OddField,
     as_number,
@@ -31,6 +30,7 @@ from contracts.wire.forms import (
     standard_only_fields,
     standardize,
 )
+from contracts.wire.kinds import KINDS, Kind
 from contracts.wire.limits import MAX_NAME_LENGTH, MAX_NUMBER, MAX_UNIT_ID_LENGTH
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.numeric_ids import is_guessed_id

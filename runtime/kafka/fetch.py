@@ -22,18 +22,23 @@ import mmap
 import threading
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import aiokafka.consumer.fetcher
 import cramjam
-import pyarrow as pa
 from aiokafka.codec import snappy_decode
 from aiokafka.errors import CorruptRecordException
 from aiokafka.record.default_records import DefaultRecordBatch
 from aiokafka.record.memory_records import MemoryRecords
 
 from contracts.errors import TopicsUnfit
+from contracts.lazy_modules import LazyModule
 from contracts.records import MAX_VALUE_BYTES, Record, TruncatedValue
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+else:
+    pa = LazyModule("pyarrow")
 
 PART_RECORDS: Final = 8_000
 """The maximum number of records that are decoded together.

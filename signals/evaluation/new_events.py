@@ -18,7 +18,7 @@ from sinks.committing.archives import table_files
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
-from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
+from sinks.formats.flag_tags import ANY_FLAG, flag_tag, split_tags
 from sinks.formats.segments import UNIT_HASH, open_segment
 from sinks.formats.tables import UNIT_EVENTS, day_of, read_table_file
 from sinks.storage import Storage

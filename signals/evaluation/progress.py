@@ -6,7 +6,7 @@ from typing import Final
 from contracts.durations import Duration, Instant
 from contracts.records import TopicOffsets
 from sinks.committing.manifest import Manifest
-from sinks.maintenance.rewinding import is_future
+from sinks.maintenance.future_times import is_future
 
 _MAX_SNAPSHOTS: Final = 400
 """How many snapshots of the topics' offsets are kept. At one every 20 s, they cover two hours; less in an outage."""

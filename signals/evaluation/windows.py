@@ -42,7 +42,7 @@ from signals.unit_values.findings import FindingArrays
 from signals.unit_values.observations import EventArrays, Observations
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
-from sinks.maintenance.rewinding import is_future
+from sinks.maintenance.future_times import is_future
 from sinks.responder_presence import leading_presence, read_presences
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import NEVER

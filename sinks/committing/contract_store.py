@@ -17,7 +17,7 @@ from sinks.committing.step_store import StepStore
 from sinks.committing.stored_flags import load_validated_contract
 from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.folders import Folder
-from sinks.formats.file_index import flag_tag
+from sinks.formats.flag_tags import flag_tag
 from sinks.storage import DAMAGED_FILE_FIX, Storage
 from sinks.storage.bundles import update_bundle
 from sinks.storage.directory_cache import DirectoryCache

@@ -14,7 +14,6 @@ from pydantic import BaseModel, Field, NonNegativeInt, ValidationError, model_va
 from contracts.durations import Duration, Instant
 from contracts.errors import DamagedFile, LakeError
 from sinks.folders import Folder
-from sinks.formats import version_1
 from sinks.storage import DAMAGED_FILE_FIX, BlockedFile, StoredFile
 
 RETIRED_FILE_GRACE: Final[Duration] = 600_000_000
@@ -462,7 +461,9 @@ def merge_ranges(ranges: Iterable[Range]) -> tuple[Range, ...]:
 def _upgrade(body: dict[str, Any], version: int) -> dict[str, Any]:
     """Return the JSON of an earlier format's manifest with the current fields."""
     if version == 1:
-        body = version_1.upgrade_manifest(body)
+        from sinks.formats.version_1 import upgrade_manifest  # noqa: PLC0415 - loads Arrow
+
+        body = upgrade_manifest(body)
     body.pop("awaits_backlog", None)  # `TopicState.backlog_end` says the same
     if "rerouted" in body.get("totals", ()):  # the time of the last copy is not known, so it may be recent
         body.setdefault("last_copy_time", body.get("watermark") or 0)

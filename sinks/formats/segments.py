@@ -32,7 +32,8 @@ from sinks.committing.manifest import ResidueRef, SegmentRef
 from sinks.formats import version_1
 from sinks.formats.arrays import Integers
 from sinks.formats.dictionaries import without_unused_entries
-from sinks.formats.file_index import flags_with_versions, join_tags
+from sinks.formats.file_index import flags_with_versions
+from sinks.formats.flag_tags import join_tags
 from sinks.formats.parquet import BUFFER_BYTES, FileOrigin, coalesce_tables
 from sinks.storage import BlockedFile, Storage, StoredFile
 from sinks.storage.blocks import BlockReader

@@ -21,7 +21,8 @@ from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.committing.manifest import FileRef
 from sinks.folders import Folder
 from sinks.formats import flag_groups
-from sinks.formats.file_index import ANY_FLAG, FileIndex, split_tags
+from sinks.formats.file_index import FileIndex
+from sinks.formats.flag_tags import ANY_FLAG, split_tags
 from sinks.formats.parquet import FileOrigin, write_parquet
 from sinks.storage import Storage, StoredFile
 

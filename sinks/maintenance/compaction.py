@@ -29,7 +29,8 @@ from contracts.durations import DAY, Instant
 from contracts.errors import DamagedFile, StorageUnavailable
 from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats import flag_groups, version_1
-from sinks.formats.file_index import FileIndex, split_tags
+from sinks.formats.file_index import FileIndex
+from sinks.formats.flag_tags import split_tags
 from sinks.formats.parquet import ROW_GROUP_ROWS, FileOrigin, origin_of_replacement, write_pieces, writer_partition
 from sinks.formats.tables import (
     TABLE_ORDERS,

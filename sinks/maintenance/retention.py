@@ -12,7 +12,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.durations import DAY, Duration, Instant
+from contracts.durations import Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, Horizon, Manifest, ResidueRef, SegmentRef
 from sinks.confirmed_time import read_confirmed_time
@@ -21,8 +21,9 @@ from sinks.formats.arrays import to_microseconds
 from sinks.formats.parquet import FileOrigin
 from sinks.formats.positions import POSITION_COLUMNS, OffsetsByLog, is_in_offsets, with_positions
 from sinks.formats.segments import rewrite_state_files
-from sinks.formats.tables import TABLES, day_of, read_table_file
+from sinks.formats.tables import day_of, read_table_file
 from sinks.maintenance.rewriting import NewFiles, PartitionRewriter, RemovedRows
+from sinks.retention_record import RetentionPolicy
 from sinks.storage import Storage
 
 _MAX_ROUND_ROWS: Final = 10_000_000
@@ -32,26 +33,6 @@ _NAME_COLUMNS: Final = ["kind", "event", "guardrail"]
 """The columns of `unit_events` by which a metric selects its events."""
 
 _END_OF_TIME: Final = 2**62
-
-
-@dataclass(frozen=True, slots=True)
-class RetentionPolicy:
-    """How long rows are kept, in µs; None keeps them forever."""
-
-    events: int | None = None
-    """The retention period of all rows except facts: joined, unjoined, refused and open records alike."""
-    facts: int | None = None
-
-    @property
-    def deletes_rows(self) -> bool:
-        return self.events is not None or self.facts is not None
-
-    def cutoffs(self, now: Instant, min_period: Duration = 0) -> dict[str, int]:
-        """Return each table's cutoff: the start of the first day (UTC) that is kept."""
-        spans = {table: self.facts if table == "facts" else self.events for table in TABLES}
-        return {
-            table: ((now - max(span, min_period)) // DAY + 1) * DAY for table, span in spans.items() if span is not None
-        }
 
 
 @dataclass(slots=True)

@@ -13,9 +13,11 @@ from runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.committing.manifest import Horizon
 from sinks.confirmed_time import ConfirmedTime, read_confirmed_time, write_confirmed_time
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
-from sinks.maintenance.rewinding import needs_rewind, rewind
+from sinks.maintenance.future_times import needs_rewind
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.maintenance.rewinding import rewind
 from sinks.maintenance.rewriting import PartitionRewriter
+from sinks.retention_record import RetentionPolicy
 from sinks.worker_reports import write_report
 from tests.support.lake.auditing import audited
 from tests.support.lake.memory_storage import MemoryStorage

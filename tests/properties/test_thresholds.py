@@ -13,7 +13,8 @@ import pytest
 
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.forgetting import UnitRemover
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from sinks.storage import LocalStorage
 from tests.support.join.thresholds import shrink
 from tests.support.lake.auditing import audited

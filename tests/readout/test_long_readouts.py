@@ -10,7 +10,8 @@ from msgspec import to_builtins
 from contracts.durations import DAY, HOUR
 from contracts.times import to_microseconds
 from readout.observe.lake import observe
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from sinks.snapshot import take_snapshot
 from tests.support.readout.ramp import nearly
 from tests.support.readout.releases import COST, MINUTE, SOLVED, at, metric

@@ -14,7 +14,8 @@ from readout.decide.readout import readout
 from readout.observe.lake import observe, observe_snapshot
 from signals.store import SignalStore
 from sinks.committing.commit import recover_partition
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from sinks.snapshot import list_snapshot
 from sinks.time_selection import TimeSelection
 from tests.support.lake.released import Release

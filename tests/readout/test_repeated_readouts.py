@@ -20,7 +20,8 @@ from readout.observe.lake import observe, observe_snapshot
 from sinks.committing.lineage import manifest_name, newest_manifests
 from sinks.folders import Folder
 from sinks.maintenance.forgetting import UnitRemover
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from tests.support.readout.ramp import METRICS, nearly
 from tests.support.readout.releases import MINUTE, Play, at, metric
 from tests.support.readout.slicing import PicklingEngine

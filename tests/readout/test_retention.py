@@ -16,8 +16,8 @@ from readout.observe.lake import observe
 from readout.observed import ObservedRelease
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractRelease, ContractStore
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
-from sinks.retention_record import record_policy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy, record_policy
 from sinks.storage import LocalStorage
 from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
 from tests.support.readout.releases import COST, SOLVED, Play, at, said

@@ -20,7 +20,8 @@ from sinks.formats.tables import TABLES
 from sinks.maintenance.delta_exports import MAX_EXPORT_PAUSE
 from sinks.maintenance.delta_log import LogChange, update_logs
 from sinks.maintenance.forgetting import UnitRemover
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from sinks.storage import open_storage
 from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.support.pipeline.lab import NOON, Lab, outcome

@@ -8,7 +8,7 @@ import pytest
 
 from operations.live_facts import connect
 from sinks.committing.lineage import open_lake
-from sinks.formats.file_index import flag_tag
+from sinks.formats.flag_tags import flag_tag
 from sinks.formats.tables import edit_count
 from sinks.maintenance.forgetting import UnitRemover
 from sinks.snapshot import take_snapshot

@@ -8,7 +8,8 @@ import pytest
 
 from contracts.durations import DAY
 from sinks.committing.commit import recover_partition
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from tests.support.lake.auditing import audited, busy_lab, newest
 from tests.support.lake.compacting import Died, all_rows, copy_lake, dying
 from tests.support.lake.rows import rewrite_steps

@@ -18,7 +18,8 @@ from operations.forget.request import ErasureRequest
 from runtime.clock import Clock
 from runtime.settings import Settings
 from sinks.committing.commit import recover_partition
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from sinks.views import connect
 from tests.support.lake.searching import plain
 from tests.support.readout.releases import at

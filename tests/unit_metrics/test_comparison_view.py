@@ -10,7 +10,8 @@ from contracts.durations import DAY
 from contracts.times import to_microseconds
 from evidence_pipeline import open_lake
 from sinks.committing.commit import recover_partition
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from sinks.sql_text import quote_identifier
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at
 from unit_metrics.lake.flag_views import added_columns

@@ -6,8 +6,9 @@ from contracts.durations import DAY
 from contracts.times import to_microseconds
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import Lineage
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
 from sinks.maintenance.takeover import take_over
+from sinks.retention_record import RetentionPolicy
 from sinks.snapshot import list_snapshot
 from tests.support.readout.releases import Play, at
 

@@ -18,7 +18,7 @@ from contracts.text.formatting import duration
 from contracts.times import MAX_TIME
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest
-from sinks.maintenance.retention import RetentionPolicy
+from sinks.retention_record import RetentionPolicy
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.metrics import is_stored_in_facts
 

@@ -11,7 +11,7 @@ import numpy as np
 
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
-from sinks.formats.file_index import flag_tag
+from sinks.formats.flag_tags import flag_tag
 from sinks.snapshot import LakeSnapshot, known_flag_keys, only_partitions
 from unit_metrics.history.period import list_all_flags, read_once
 from unit_metrics.kernel.spans import TimeSpan

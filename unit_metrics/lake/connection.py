@@ -23,7 +23,7 @@ from contracts.flags import ROUTE_DIMENSIONS, Metric
 from contracts.times import to_datetime
 from sinks.committing.manifest import FileRef
 from sinks.formats import version_1
-from sinks.formats.file_index import flag_tag
+from sinks.formats.flag_tags import flag_tag
 from sinks.formats.tables import TABLES, day_of, group_by_large_flag
 from sinks.snapshot import LakeSnapshot, longest_window_of
 from sinks.sql_text import empty_select, literal, parquet_rows, select_list, string_list

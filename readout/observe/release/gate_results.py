@@ -11,7 +11,7 @@ from contracts.times import to_microseconds
 from readout.decide.gate.results import is_current
 from readout.result import GateResult
 from sinks.folders import Folder
-from sinks.formats.file_index import flag_tag
+from sinks.formats.flag_tags import flag_tag
 from sinks.storage import Storage
 
 

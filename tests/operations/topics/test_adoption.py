@@ -17,7 +17,8 @@ from readout.observe.lake import observe
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.delta_log import update_logs
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from sinks.storage import open_storage
 from tests.support.kafka.memory_cluster import Killed, Mortal, World
 from tests.support.lake.auditing import replace_manifest, wrong

@@ -13,8 +13,7 @@ from pipeline.checks.retention_watch import RetentionWatch, known_shortfalls
 from runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests
-from sinks.maintenance.retention import RetentionPolicy
-from sinks.retention_record import record_policy, recorded_policy
+from sinks.retention_record import RetentionPolicy, record_policy, recorded_policy
 from sinks.worker_reports import read_reports
 from tests.support.doctor_traffic import examined, healthy, topics_of
 from tests.support.readout.releases import COST, SOLVED, Play, at

@@ -9,7 +9,8 @@ from contracts.durations import DAY
 from contracts.times import to_microseconds
 from readout.show.web.unit import unit_page
 from sinks.committing.commit import recover_partition
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from tests.support.pipeline.lab import FLAG, Lab, contract, exposure
 from tests.support.readout.lakes import joined
 from tests.support.readout.releases import Play, at

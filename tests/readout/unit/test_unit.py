@@ -22,7 +22,8 @@ from readout.unit_result import REASONS, PathOfUnit
 from runtime.settings import Settings
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import open_lake
-from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.retention import RetentionEnforcer
+from sinks.retention_record import RetentionPolicy
 from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
 from tests.support.readout.lakes import joined
