@@ -54,7 +54,7 @@ _COUNT_S: Final = 3.0
 _PAUSE_FACTOR: Final = 50  # so that counting dead letters ahead of their cache's expiry takes at most 2% of the time
 _RETRY_S: Final = 1.0
 _MAX_LOOKUPS: Final = 8
-_THREADS: Final = ("catalog", "health", "details", "lookups", "checks")
+_THREADS: Final = ("catalog", "health", "details", "charts", "lookups", "checks")
 
 
 class SiteContent:
@@ -194,11 +194,11 @@ class SiteContent:
         return entries
 
     async def detail[T](
-        self, key: Hashable, compute: Callable[[], T], fresh_s: float | None = None
+        self, key: Hashable, compute: Callable[[], T], fresh_s: float | None = None, thread: str = "details"
     ) -> tuple[T, CachedResult[Any]]:
         """Return the content of a page that is computed on request, and its cache entry."""
         entry = self._details.setdefault(key, CachedResult(compute, self._storage))
-        return await entry.get(self._threads["details"], fresh_s or self.fresh_s), entry
+        return await entry.get(self._threads[thread], fresh_s or self.fresh_s), entry
 
     async def dead_letters(self) -> tuple[OpenDeadLetters, CachedResult[Any]]:
         """Return the open dead letters of all flags for their own page, and their cache entry.
@@ -260,10 +260,10 @@ class SiteContent:
     async def detail_with_units[T](
         self, key: Hashable, compute: Callable[[], T], fresh_s: float | None = None
     ) -> tuple[T, CachedResult[Any]]:
-        """Like `detail`, for content that names units. It is computed anew once a deletion has begun or ended."""
+        """Like `detail`, for a chart that names units. It is computed anew once a deletion has begun or ended."""
         folders = (Folder.FORGOTTEN, Folder.FORGETTING)
         deletions = await self._check("deletions", lambda: [len(self._storage.list(name)) for name in folders], 0)
-        return await self.detail((key, *(deletions or ())), compute, fresh_s)
+        return await self.detail((key, *(deletions or ())), compute, fresh_s, thread="charts")
 
     async def _check[T](self, key: Hashable, read: Callable[[], T], fresh_s: float) -> T | None:
         """Return the result of a quick read; None if there is none yet. Waits up to a second for a newer result."""

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from contextvars import copy_context
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from pydantic import BaseModel, ConfigDict, NonNegativeInt
 from zlib_ng import zlib_ng
@@ -29,6 +29,14 @@ _THREADS: Final = 16  # each request to a bucket takes some 20 ms, however small
 
 _COLOUR: Final = re.compile(r"\x1b\[\d+m")
 _ERROR: Final = re.compile(r"<Code>(.*?)</Code>.*?<Message>(.*?)</Message>", re.DOTALL)
+
+
+class FileIdentity(NamedTuple):
+    """The fields of a `StoredFile`, which tell it from any other file."""
+
+    name: str
+    size: int
+    crc32: int
 
 
 class StoredFile(BaseModel):

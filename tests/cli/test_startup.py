@@ -21,11 +21,11 @@ def test_a_worker_starts_without_pandas_and_the_sql_libraries() -> None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("command", ["status", "dlq ls"])
-def test_a_lake_without_rejected_records_is_checked_without_the_libraries_for_data(tmp_path, broker, command):
+def test_a_lake_without_rejected_records_is_checked_without_the_libraries_for_data(tmp_path, bootstrap, command):
     play = Play(tmp_path / "lake")
     play.call(0, "ada", "control")
     play.work()
-    settings = {"EVIDENCE_LAKE": str(play.root), "EVIDENCE_BOOTSTRAP_SERVERS": broker}
+    settings = {"EVIDENCE_LAKE": str(play.root), "EVIDENCE_BOOTSTRAP_SERVERS": bootstrap}
 
     packages = imported_packages(settings, *command.split())
     assert "confluent_kafka" in packages

@@ -22,6 +22,7 @@ from sinks.folders import Folder
 from sinks.maintenance.forgetting import UnitRemover
 from sinks.maintenance.retention import RetentionEnforcer
 from sinks.retention_record import RetentionPolicy
+from sinks.snapshot import list_snapshot
 from tests.support.readout.ramp import METRICS, nearly
 from tests.support.readout.releases import MINUTE, Play, at, metric
 from tests.support.readout.slicing import PicklingEngine
@@ -635,11 +636,49 @@ def test_deletions_reach_the_store_without_a_readout(play, directory, tmp_path, 
     play.work()
     repeat(play)
     directory.follow_deletions()
-    assert stored_files(directory)
+    files = stored_files(directory)
+    assert files
 
     change(play, backup)
     directory.follow_deletions()
-    assert bool(stored_files(directory)) == (change is go_on)
+    if change is go_on:
+        assert stored_files(directory) == files
+    else:
+        for file in stored_files(directory):
+            sources = json.loads(file.read_bytes().partition(b"\n")[0])
+            assert sources
+            assert {name for name, *_ in sources} <= names_in_lake(play)
+        assert len(stored_files(directory)) < (1 if change is restore else len(files))
+
+
+def names_in_lake(play):
+    snapshot = list_snapshot(play.storage, None)
+    return {file.name for file in snapshot.files} | {segment.name for _, segment in snapshot.segments}
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("is_noticed", [False, True], ids=["by the readout", "by the command"])
+def test_after_a_deletion_only_the_rewritten_files_are_converted_again(play, directory, monkeypatch, is_noticed):
+    monkeypatch.setattr("unit_metrics.lake.pieces.MIN_PIECE_ROWS", 1)
+    play.traffic(1, 3, 40)
+    play.work()
+    converted = []
+    read_piece = RowReader.read_piece
+    monkeypatch.setattr(RowReader, "read_piece", lambda *given: converted.append(given[1]) or read_piece(*given))
+    read(play, is_repeated=True, with_ids=True)
+    assert len(converted) > 2
+    assert any(b"u177" in file.read_bytes() for file in stored_files(directory))
+
+    UnitRemover(play.storage, ["u177"], clock=play.lab.clock, new_id=play.lab.new_id).forget(0)
+    converted.clear()
+    if is_noticed:
+        directory.follow_deletions()
+    else:
+        read(play, is_repeated=True, with_ids=True)
+    directory.follow_deletions()
+    assert not any(b"u177" in file.read_bytes() for file in stored_files(directory))
+    assert_equals_fresh(play, with_ids=True)
+    assert len(converted) == 1
 
 
 def test_a_readout_from_an_older_listing_is_no_restore(play, directory, monkeypatch):

@@ -4,9 +4,12 @@ It is only a cache. A file's name is a hash of all that its content was computed
 readouts share the directory without locks. A file appears atomically and has a checksum. One that is missing or
 damaged is computed again.
 
+A file's first line names the files of the lake that it was computed from, so that it can outlast deletions from others.
+
 The command owns the directory; see `unit_metrics.cache.store_directory`. Its child processes fill it.
 """
 
+import json
 import os
 import pickle
 import shutil
@@ -25,9 +28,11 @@ import numpy as np
 from sinks.committing.lineage import newest_manifests
 from sinks.formats.digests import digest_of
 from sinks.storage import open_storage
+from sinks.storage.protocol import FileIdentity
 from unit_metrics.cache.store_directory import (
     CHECKPOINTS_FILE,
     STORE_VARIABLE,
+    carry_over,
     encode_checkpoints,
     list_files,
     name_deletions,
@@ -63,10 +68,13 @@ class ReadoutStore:
         """Return the blocks of a file, whose arrays are memory-mapped; None if the file is missing or damaged."""
         return self._load(self._folder / key, _map)
 
-    def save(self, key: str, blocks: Iterable[object]) -> None:
-        """Add or replace a result, if possible. It may displace rows; see `StoreDirectory.trim`."""
+    def save(self, key: str, blocks: Iterable[object], inputs: object = None) -> None:
+        """Add or replace a result, if possible. It may displace rows; see `StoreDirectory.trim`.
+
+        If `inputs` identify files of the lake, the result must have nothing of any other file.
+        """
         with suppress(OSError, StoreUnusable), scratch_directory() as scratch:
-            _write(scratch / key, blocks)
+            _write(scratch / key, blocks, inputs)
             with self._lock:
                 self._move_in(scratch / key)
 
@@ -77,20 +85,20 @@ class ReadoutStore:
         if stored:
             return stored[0]
         result = compute()
-        self.save(key, [result])
+        self.save(key, [result], inputs)
         return result
 
-    def add_rows(self, key: str, blocks: Iterable[object], scratch: Path) -> list[Any]:
+    def add_rows(self, key: str, blocks: Iterable[object], scratch: Path, inputs: object) -> list[Any]:
         """Like `write_rows`, and then keep the file if it fits. Rows that do not fit are converted again next time."""
-        loaded = self.write_rows(key, blocks, scratch)
+        loaded = self.write_rows(key, blocks, scratch, inputs)
         with suppress(OSError), self._lock:
             if (scratch / key).stat().st_size <= self._free_bytes:
                 self._move_in(scratch / key)
         return loaded
 
-    def write_rows(self, key: str, blocks: Iterable[object], scratch: Path) -> list[Any]:
+    def write_rows(self, key: str, blocks: Iterable[object], scratch: Path, inputs: object = None) -> list[Any]:
         """Write blocks to a scratch directory, and return them memory-mapped. Raises StoreUnusable, or their errors."""
-        _write(scratch / key, blocks)
+        _write(scratch / key, blocks, inputs)
         if (loaded := self._load(scratch / key, _map)) is None:
             raise StoreUnusable
         return loaded
@@ -155,6 +163,8 @@ def open_store(location: str, flag: str) -> Iterator[ReadoutStore | None]:
             draft.write(encode_checkpoints(manifests))
             draft.close()
             Path(draft.name).replace(folder / CHECKPOINTS_FILE)
+        if earlier := {*root.glob(f"*/{folder.name}")} - {folder}:
+            carry_over(earlier, folder.parent, storage, manifests)
 
         size = size_of(root)
         store = ReadoutStore(folder, store_capacity(read_disk_limit(), shutil.disk_usage(root).free + size) - size)
@@ -173,11 +183,22 @@ def scratch_directory() -> Iterator[Path]:
         yield Path(name)
 
 
-def _write(path: Path, blocks: Iterable[object]) -> None:
-    """Write blocks, their index and a checksum. Raises StoreUnusable, and the errors of `blocks`."""
+def _find_files(inputs: object) -> Iterator[FileIdentity]:
+    """Yield the files that `identify_files` has put anywhere among nested tuples and lists."""
+    if isinstance(inputs, FileIdentity):
+        yield inputs
+    elif isinstance(inputs, tuple | list):
+        for element in inputs:
+            yield from _find_files(element)
+
+
+def _write(path: Path, blocks: Iterable[object], inputs: object) -> None:
+    """Write the inputs' files, blocks, their index and a checksum. Raises StoreUnusable, and errors of `blocks`."""
     with _as_unusable():
         file = open(path, "w+b", opener=partial(os.open, mode=0o600))  # noqa: SIM115 - closed below
     try:
+        with _as_unusable():
+            append_array(file, memoryview(f"{json.dumps([*_find_files(inputs)])}\n".encode()))
         index = [_write_block(file, block) for block in blocks]
         with _as_unusable():
             file.write(pickle.dumps(index) + file.tell().to_bytes(_NUMBER_BYTES))

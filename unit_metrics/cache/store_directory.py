@@ -1,7 +1,8 @@
 """The directory of the store, as the long-running command that owns it sees it; see `unit_metrics.cache.store`.
 
 It has a folder for each state of the lake's deletions, and in that a folder for each flag. So a readout that began
-before `evidence forget` cannot leave rows among those of later readouts.
+before `evidence forget` cannot leave rows among those of later readouts. After a deletion, the files that were
+computed only from files that the lake still has move to the new folder.
 """
 
 import json
@@ -17,11 +18,13 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from sinks.committing.archives import file_list
 from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.folders import Folder
 from sinks.storage import Storage, open_storage
+from sinks.storage.protocol import FileIdentity
 from sinks.storage.temporary import process_directory
 from unit_metrics.tasks.limits import store_capacity
 
@@ -106,9 +109,10 @@ class StoreDirectory:
             storage = open_storage(self._lake)
             manifests = newest_manifests(storage)
             deletions = name_deletions(storage, manifests)
-            for folder, seen in seen_by_folder.items():
-                if folder.parent.name == deletions and seen and _have_followed(manifests, seen):
-                    kept.add(folder)
+            in_use = {folder for folder, seen in seen_by_folder.items() if seen and _have_followed(manifests, seen)}
+            kept = {folder for folder in in_use if folder.parent.name == deletions}
+            if earlier := in_use - kept:
+                carry_over(earlier, self._path / deletions, storage, manifests)
             drop_unlisted(self._lake, manifests)
         finally:
             for folder in seen_by_folder.keys() - kept:
@@ -132,6 +136,25 @@ def name_deletions(storage: Storage, manifests: Iterable[Manifest]) -> str:
         for manifest in manifests
     }
     return blake2b(repr((tombstones, sorted(deletions))).encode(), digest_size=8).hexdigest()
+
+
+def carry_over(folders: Iterable[Path], newer: Path, storage: Storage, manifests: Sequence[Manifest]) -> None:
+    """Move the files that can have no deleted row from flags' folders to their successors in the directory `newer`."""
+    listed = {(file.name, file.size, file.crc32) for manifest in manifests for file in manifest.segments}
+    for manifest in manifests:
+        listed.update(zip(*file_list(storage, manifest).select(FileIdentity._fields).to_pydict().values(), strict=True))
+
+    for folder in folders:
+        successor = newer / folder.name
+        with suppress(OSError):  # the successor has its own checkpoints if a readout has begun
+            for directory in (newer, successor):
+                directory.mkdir(mode=0o700, exist_ok=True)
+            (successor / CHECKPOINTS_FILE).hardlink_to(folder / CHECKPOINTS_FILE)
+        for file in list_files(folder):
+            with suppress(OSError, ValueError, TypeError), file.path.open("rb") as content:
+                sources = [*map(tuple, json.loads(content.readline()))]
+                if sources and listed.issuperset(sources):
+                    file.path.replace(successor / file.path.name)
 
 
 def encode_checkpoints(manifests: Iterable[Manifest]) -> bytes:

@@ -164,7 +164,7 @@ class StoredPart:
                 key = _key_of_rows(converters, piece)
                 part.keys.append(key)
                 if (runs := store.load(key)) is None:
-                    runs = store.add_rows(key, convert(reader.read_piece(piece)), scratch)
+                    runs = store.add_rows(key, convert(reader.read_piece(piece)), scratch, piece.identity)
                 part.add(runs, piece.is_open)
                 have_ids &= all(run.has_ids for run in runs)
             if have_ids:

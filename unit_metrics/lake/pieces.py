@@ -11,6 +11,7 @@ import pyarrow as pa
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import Booleans
 from sinks.formats.tables import day_of
+from sinks.storage.protocol import FileIdentity
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.record_selection import ROW_NUMBER, RecordSelection
 
@@ -60,9 +61,9 @@ class RecordPiece(NamedTuple):
         return self.identity, self.is_open is not None and blake2b(np.packbits(self.is_open).tobytes()).hexdigest()
 
 
-def identify_files(files: Iterable[FileRef | SegmentRef]) -> object:
+def identify_files(files: Iterable[FileRef | SegmentRef]) -> list[FileIdentity]:
     """Return a value that is equal only for the same files with the same content."""
-    return [(file.name, file.size, file.crc32) for file in files]
+    return [FileIdentity(file.name, file.size, file.crc32) for file in files]
 
 
 def group_files(files: Iterable[FileRef]) -> Iterator[list[FileRef]]:
