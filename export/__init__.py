@@ -15,6 +15,7 @@ Feedback points to its request, because a request that collected feedback would 
 | `index/` | what is known of the lake without reading it |
 | `hours/`, `rows/` | the tables with a file per day or hour: their inputs, the due files, and their rows |
 | `comparisons/` | `units`, `unit_metrics`, `results`, `results_over_time` and `segments` |
+| `stored_calls` | the models of `model_calls`, for `evidence correct --model` |
 | `erasure` | the promise of `evidence forget` |
 | `destination/` | the folder, and its two formats |
 """

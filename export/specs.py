@@ -111,10 +111,12 @@ MODEL_CALLS: Final = TableSpec(
     | _columns(pa.int64(), "input_tokens cached_input_tokens output_tokens")
     | {"cost": pa.float64()}
     | _event_columns("attributes")
-    | {"states": pa.map_(pa.string(), pa.string())},
+    | {"states": pa.map_(pa.string(), pa.string()), "prompt_version": pa.string()}
+    | _columns(pa.int64(), "reasoning_tokens cache_write_tokens")
+    | {"cost_is_estimated": pa.bool_()},
     is_daily=True,
     order=("called_at",),
-    version=2,
+    version=3,
 )
 
 FACTS: Final = TableSpec(

@@ -45,7 +45,7 @@ from unit_metrics.kernel.event_readings import known_costs
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 
 _OF_ATTEMPTS: Final = [*dict.fromkeys([*COPIED, *TEXTS])]
-_READ: Final = [
+EVENT_COLUMNS: Final = [
     *_OF_ATTEMPTS,
     *("kind", "event", "event_time", "values", "listed_calls", "fallback_used", "failed", "cancelled", "offset"),
 ]
@@ -71,6 +71,8 @@ class CallReader:
     rules: Mapping[str, RequestRules]
     find_overused: Callable[[CallRecords], tuple[Booleans, Booleans]] | None = None
     """Says which events' `request_key`, and which events' `named_request`, is in too many hours to link them."""
+    further_columns: Sequence[str] = ()
+    """Columns of outcomes to keep beside their texts."""
 
     def read(self, keys: Collection[str], context: Collection[str], records: int, scratch: Path) -> Shares[CallPiece]:
         """Read the calls of some files, which have this many records, and divide them by their units.
@@ -86,7 +88,7 @@ class CallReader:
         aliases = self._find_aliases([*keys, *others])
         convert = partial(self._convert, aliases)
         units = [np.empty(0, np.int64)]
-        for piece in map(convert, self._read_files(keys, _READ)):
+        for piece in map(convert, self._read_files(keys, EVENT_COLUMNS)):
             units += [piece.attempts.unit, piece.outcomes.unit]
             yield piece
 
@@ -94,7 +96,7 @@ class CallReader:
         if not len(active):
             return
         active = np.union1d(active, aliases.anonymous[np.isin(aliases.named, active)])
-        yield from map(convert, self._read_files(others, _READ, active))
+        yield from map(convert, self._read_files(others, EVENT_COLUMNS, active))
 
     def _find_aliases(self, keys: Iterable[str]) -> UnitAliases:
         flagless = self.rules[NO_FLAG]
@@ -125,6 +127,10 @@ class CallReader:
                     yield rows if is_kept.all() else rows.filter(is_kept)
         except (OSError, pa.ArrowInvalid) as error:
             raise UnreadableFile(key) from error
+
+    def convert(self, events: pa.Table) -> CallPiece:
+        """Return the calls among some rows of `events_once`, which must have all calls of their units."""
+        return self._convert(UnitAliases.of([events], self.rules[NO_FLAG].sources), events)
 
     def _convert(self, aliases: UnitAliases, rows: pa.Table) -> CallPiece:
         """Return the attempts and call outcomes among some events. A request without a variation is both."""
@@ -181,7 +187,9 @@ class CallReader:
         return CallPiece(
             exposures=rows.select(_OF_ATTEMPTS).filter(is_attempt),
             attempts=attempts.at(is_attempt),
-            reports=rows.select(TEXTS).append_column("listed_calls", lists).filter(counts > 0),
+            reports=rows.select([*TEXTS, *self.further_columns])
+            .append_column("listed_calls", lists)
+            .filter(counts > 0),
             outcomes=Outcomes(**owners, **columns).at(counts > 0),
         )
 

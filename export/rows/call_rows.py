@@ -14,14 +14,14 @@ import pyarrow.compute as pc
 
 from contracts.events import UNNAMED
 from contracts.wire.columns import TIMESTAMP
-from export.rows.calls import TOKEN_COLUMNS, USAGE_COLUMNS, Calls, Outcomes, as_counts
+from export.rows.calls import CALL_TOKEN_COLUMNS, USAGE_COLUMNS, Calls, Outcomes, as_counts
 from export.rows.flag_copies import number_copies, unite_maps
 from export.rows.listed_calls import CALL_SCHEMA, may_have_repeats, read_listed, start_times
 from export.rows.request_rules import NO_FLAG, RequestRules, states_at
 from export.rows.shared_calls import MAPS_BY_FLAG, SharedCalls, maps_by_flag
 from export.rows.unassigned import known_units
 from export.specs import MODEL_CALLS
-from sinks.formats.arrays import DictionaryColumn, Integers, as_array, is_run_start, list_offsets
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, is_run_start, list_offsets
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set, latest_marked_row
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 from unit_metrics.kernel.calls import NO_KEY, CallMark, Codes
@@ -29,7 +29,9 @@ from unit_metrics.kernel.usage import RequestMembers
 
 _IDS: Final = ("unit_id", "user_request_id", "trace_id", "event_id")
 
-TEXTS: Final = (*_IDS, "flag_key", "variation", "contract_version", "model_route", "error_type", "attributes")
+_ROUTE: Final = ("model_route", "prompt_version")
+
+TEXTS: Final = (*_IDS, "flag_key", "variation", "contract_version", *_ROUTE, "error_type", "attributes")
 """The columns that an attempt has from its exposure, and an outcome without an attempt from its own row."""
 
 _ENDINGS: Final = ("answered", "abandoned", "failed", "cancelled", *ANSWER_FAULTS)
@@ -50,7 +52,7 @@ def describe_attempts(calls: Calls) -> pa.Table:
     }
     rows = _with_texts(calls.exposures, columns, calls.rules)
 
-    is_orphan = (calls.attempt < 0) & (calls.outcomes.has_usage | np.asarray(calls.reports["listed_calls"].is_valid()))
+    is_orphan = find_orphans(calls)
     if not is_orphan.any():
         return rows
     outcomes, reports = calls.outcomes.at(is_orphan), calls.reports.filter(is_orphan)
@@ -63,6 +65,11 @@ def describe_attempts(calls: Calls) -> pa.Table:
         "orphan": hash_outcomes(outcomes),
     }
     return pa.concat_tables([rows, _with_texts(reports, columns, calls.rules)])
+
+
+def find_orphans(calls: Calls) -> Booleans:
+    """Return which outcomes have usage but no attempt."""
+    return (calls.attempt < 0) & (calls.outcomes.has_usage | is_set(calls.reports["listed_calls"].is_valid()))
 
 
 def _with_texts(events: pa.Table, columns: Mapping[str, Any], rules: Mapping[str, RequestRules]) -> pa.Table:
@@ -80,8 +87,8 @@ def hash_outcomes(outcomes: Outcomes) -> Integers:
 
 
 def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules], shared_calls: SharedCalls) -> pa.Table:
-    """Return the calls of some rows from `describe_attempts`."""
-    merged = _merge_flags(attempts, rules)
+    """Return the calls of some rows from `describe_attempts`. `with_estimates` gives the abandoned calls their cost."""
+    merged, _ = merge_flags(attempts, rules)
     attempt, calls = _divide(merged)
     began, ended = (merged[name].to_numpy()[attempt] for name in ("time", "ended"))
     first_call = latest_marked_row(is_run_start(attempt))
@@ -90,19 +97,22 @@ def call_rows(attempts: pa.Table, rules: Mapping[str, RequestRules], shared_call
     naming = version.zip_with(variation).take(attempt)
     reported = DictionaryColumn.encode(calls["reported_model"])
     is_unanswered = is_set(calls["failed"]) | is_set(pc.equal(calls["ending"], "cancelled"))
-    marks = DictionaryColumn.encode(pa.array(is_unanswered * CallMark.UNANSWERED.value))
-    model = naming.zip_with(reported, marks).map_to_strings(partial(_name_model, rules))
-    is_unknown_helper = is_set(calls["is_helper"]) & reported.where(lambda name: name in {None, UNNAMED})
-    shared = merged.select([*_IDS, *MAPS_BY_FLAG, "attributes"])
+    roles = (DictionaryColumn.encode(column) for column in (pa.array(is_unanswered), calls["is_helper"]))
+    shared = merged.select([*_IDS, *MAPS_BY_FLAG, "attributes", "prompt_version"])
+
+    # Beside a list, a bill is a call of its own, which may be that of the abandoned stream.
+    has_bill = (is_set(merged["is_call"]) & (merged["cost"].to_numpy() > 0))[attempt]
+    is_abandoned = is_set(pc.equal(calls["ending"], "abandoned"))
     if len(attempt) != len(merged) or not is_run_start(attempt).all():
         shared = shared.take(attempt)
 
     columns = {name: table[name] for table in (shared, calls) for name in table.column_names} | {
         "called_at": pa.array(start_times(calls, attempt, began, ended), TIMESTAMP),
         "step": np.arange(len(attempt)) - first_call + 1,
-        "model": pc.if_else(is_unknown_helper, None, model),  # a variation plans only the model that answers
+        "model": naming.zip_with(reported, *roles).map_to_strings(partial(name_call, rules)),
+        "cost_is_estimated": is_abandoned & is_set(calls["cost"].is_null()) & ~has_bill,
         "reported_model": reported.map_to_strings(lambda name: None if name == UNNAMED else name),
-        **{name: as_counts(calls[name].to_numpy()) for name in TOKEN_COLUMNS},
+        **{name: as_counts(calls[name].to_numpy()) for name in CALL_TOKEN_COLUMNS},
     }
     return shared_calls.merge(pa.table(columns), began, ended).select(MODEL_CALLS.schema.names)
 
@@ -134,6 +144,7 @@ def _add_up(outcomes: Outcomes, lists: pa.ChunkedArray, by_attempt: RequestMembe
         "is_call": is_call,
         "ending": ending,
         "failed": CallMark.FAILED.is_in(marks),
+        "is_unanswered": CallMark.FAILED.is_in(marks) | (ending == _ENDINGS.index("cancelled")),
         "latency_ms": by_attempt.max(outcomes.latency, where=~is_listed),
         **{name: by_attempt.sum(values, where=~is_listed & ~np.isnan(values)) for name, values in usage.items()},
         # These three say which copy knows most.
@@ -143,8 +154,8 @@ def _add_up(outcomes: Outcomes, lists: pa.ChunkedArray, by_attempt: RequestMembe
     }
 
 
-def _merge_flags(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Table:
-    """Return one row for each attempt, with the `variations`, `states` and `attributes` of all its copies.
+def merge_flags(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> tuple[pa.Table, Integers]:
+    """Return one row for each attempt, with the `variations`, `states` and `attributes` of all copies; and their rows.
 
     Its numbers come from the copy with the most costs and the newest correction. Its IDs, and the names of its models,
     come from the first flag that plans a model, or else from the first flag.
@@ -163,7 +174,7 @@ def _merge_flags(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Ta
     if count == len(attempts) and not attempts["attributes"].null_count:  # nothing to merge, or to replace by {}
         for name, maps in columns.items():
             attempts = attempts.append_column(name, maps.take(number))
-        return attempts
+        return attempts, np.arange(count)
 
     def choose(*merits: np.ndarray) -> Integers:
         """Return each attempt's copy with the highest merits, the first of which counts most."""
@@ -173,16 +184,18 @@ def _merge_flags(attempts: pa.Table, rules: Mapping[str, RequestRules]) -> pa.Ta
             rows = rows[merit[rows] == highest[number[rows]]]
         return rows[is_run_start(number[rows])]
 
-    plans_model = version.zip_with(variation).where(lambda name, own: _name_model(rules, name, own, None) is not None)
-    names_model = DictionaryColumn.encode(attempts["model_route"]).where(lambda name: name not in {None, UNNAMED})
+    plans_model = version.zip_with(variation).where(lambda name, own: name_call(rules, name, own, None) is not None)
+    is_named = {
+        part: DictionaryColumn.encode(attempts[part]).where(lambda name: name not in {None, UNNAMED}) for part in _ROUTE
+    }
     columns["attributes"] = unite_maps(attempts["attributes"].take(by_flag), number[by_flag], count)
     for names, rows in (
         ([*_IDS, "contract_version", "variation"], choose(plans_model)),
-        (["model_route"], choose(names_model, plans_model)),
+        *(([part], choose(is_named[part], plans_model)) for part in _ROUTE),
         (attempts.column_names, choose(*(attempts[name].to_numpy() for name in ("costs", "version", "outcomes")))),
     ):
         columns |= {name: attempts[name].take(rows) for name in names if name not in columns}
-    return pa.table(columns)
+    return pa.table(columns), number
 
 
 def _divide(attempts: pa.Table) -> tuple[Integers, pa.Table]:
@@ -208,7 +221,15 @@ def _divide(attempts: pa.Table) -> tuple[Integers, pa.Table]:
     return attempt[order], pa.concat_tables([listed.cast(CALL_SCHEMA), unlisted]).take(order)
 
 
-def _name_model(
-    rules: Mapping[str, RequestRules], version: str | None, variation: str, model: str | None, marks: int = 0
+def name_call(  # noqa: PLR0913, PLR0917 - the columns of a call
+    rules: Mapping[str, RequestRules],
+    version: str | None,
+    variation: str,
+    reported: str | None,
+    is_unanswered: bool = False,  # noqa: FBT001, FBT002
+    is_helper: bool = False,  # noqa: FBT001, FBT002
 ) -> str | None:
-    return rules[version or NO_FLAG].model_name(variation, model, marks)
+    """Return a call's `model`."""
+    if is_helper and reported in {None, UNNAMED}:  # a variation plans only the model that answers
+        return None
+    return rules[version or NO_FLAG].model_name(variation, reported, is_unanswered * CallMark.UNANSWERED.value)

@@ -1,6 +1,7 @@
 """Computes `requests` and `model_calls` together, since reading and pairing the calls is most of the work."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import chain
 from pathlib import Path
 
 import numpy as np
@@ -9,6 +10,7 @@ import pyarrow as pa
 from contracts.durations import HOUR
 from export.rows.call_rows import call_rows, describe_attempts, hash_outcomes
 from export.rows.calls import CallPiece, Calls
+from export.rows.cost_estimates import with_estimates
 from export.rows.file_rows import hours_of_rows
 from export.rows.request_rows import request_rows
 from export.rows.request_rules import RequestRules
@@ -37,20 +39,20 @@ def call_tables(
             requests = request_rows(calls)
             yield from _in_hours(requests, hours_of_rows(requests), hours).to_batches()
 
-    def read_calls() -> Iterator[pa.RecordBatch]:
+    def read_calls() -> Iterator[pa.Table]:
         for pieces in by_time:
             attempts = pa.concat_tables(pieces).unify_dictionaries().combine_chunks()
             del pieces
             if (orphans := attempts["orphan"].to_numpy()).any():  # another flag may have the attempt of such an outcome
                 attempts = attempts.filter(~np.isin(orphans, np.concatenate(paired)))
             if len(attempts):
-                yield from call_rows(attempts, rules, SharedCalls.concatenate(shared)).to_batches()
+                yield call_rows(attempts, rules, SharedCalls.concatenate(shared))
 
     requests = read_requests()
     yield REQUESTS, requests
     for _ in requests:  # its caller may not need that table
         pass
-    yield MODEL_CALLS, read_calls()
+    yield MODEL_CALLS, chain.from_iterable(map(pa.Table.to_batches, with_estimates(read_calls())))
 
 
 def _in_hours(rows: pa.Table, hour_of_row: np.ndarray, hours: Collection[int]) -> pa.Table:

@@ -17,7 +17,9 @@ from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.kernel.usage import RequestMembers
 
 TOKEN_COLUMNS: Final = ("input_tokens", "cached_input_tokens", "output_tokens")
-USAGE_COLUMNS: Final = (*TOKEN_COLUMNS, "cost")
+CALL_TOKEN_COLUMNS: Final = (*TOKEN_COLUMNS, "cache_write_tokens", "reasoning_tokens")
+"""Only `model_calls` has the last two."""
+USAGE_COLUMNS: Final = (*CALL_TOKEN_COLUMNS, "cost")
 """The columns of outcomes that add up."""
 
 _MAX_COUNT: Final = 2**62
@@ -30,6 +32,8 @@ class Outcomes(CallOutcomes):
     input_tokens: Floats
     cached_input_tokens: Floats
     output_tokens: Floats
+    cache_write_tokens: Floats
+    reasoning_tokens: Floats
     time_to_first_token: Floats
     model_calls: Floats
     is_abandoned: Booleans
@@ -111,12 +115,15 @@ class Calls:
         is_paired = self.attempt >= 0
         attempt = self.attempt[is_paired]
         sent = self.outcomes.at(is_paired)
-        # A client's outcome has found its attempt by ID. Only its request shows that a gateway may have repeated it.
-        requests = np.where(sent.is_from_client, self.attempts.request_key[attempt], sent.request_key)
-        settled = replace(sent, request_key=requests).settle_bills(self.attempts, attempt)
+        settled = self.with_requests(sent, attempt).settle_bills(self.attempts, attempt)
         outcomes = replace(settled, request_key=sent.request_key)
         reports = self.reports if is_paired.all() else self.reports.filter(is_paired)
         return replace(self, reports=reports, outcomes=outcomes, attempt=attempt)
+
+    def with_requests(self, outcomes: Outcomes, attempt: Integers) -> Outcomes:
+        """Give the clients' outcomes their attempt's request, by which a gateway's bill may repeat them."""
+        requests = np.where(outcomes.is_from_client, self.attempts.request_key[attempt], outcomes.request_key)
+        return replace(outcomes, request_key=requests)
 
     def with_each_bill_once(self) -> Calls:
         """Return the `paired` calls, in which a bill's usage counts in only one run of its request.

@@ -21,6 +21,8 @@ _FIELDS: Final = {
     "inputTokens": ("input_tokens", pa.float64()),
     "cachedInputTokens": ("cached_input_tokens", pa.float64()),
     "outputTokens": ("output_tokens", pa.float64()),
+    "cacheWriteTokens": ("cache_write_tokens", pa.float64()),
+    "reasoningTokens": ("reasoning_tokens", pa.float64()),
     "estimatedCost": ("cost", pa.float64()),
     "repeats": ("repeats", pa.string()),
 }

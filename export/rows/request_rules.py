@@ -53,7 +53,7 @@ class Reports(IntFlag):
     INPUT_TOKENS = 8
     OUTPUT_TOKENS = 16
     OTHER = 32
-    CACHED_TOKENS = 64
+    TOKEN_PARTS = 64
     FIRST_TOKEN = 128
     MODEL_CALLS = 256
     """Their number, or their list."""
@@ -66,8 +66,10 @@ NUMBERS: Final = {
     "latency": (LATENCY_FIELD, Reports.LATENCY),
     "cost": (COST_FIELD, Reports.COST),
     "input_tokens": ("inputTokens", Reports.INPUT_TOKENS),
-    "cached_input_tokens": ("cachedInputTokens", Reports.CACHED_TOKENS),
+    "cached_input_tokens": ("cachedInputTokens", Reports.TOKEN_PARTS),
     "output_tokens": ("outputTokens", Reports.OUTPUT_TOKENS),
+    "cache_write_tokens": ("cacheWriteTokens", Reports.TOKEN_PARTS),
+    "reasoning_tokens": ("reasoningTokens", Reports.TOKEN_PARTS),
     "time_to_first_token": ("timeToFirstTokenMs", Reports.FIRST_TOKEN),
     "model_calls": ("modelCalls", Reports.MODEL_CALLS),
 }

@@ -16,6 +16,7 @@ from contracts.flags import Route, load_contract
 from contracts.wire.markers import VERSION_MARKER
 from export.hours import backlog
 from export.index.links import MAX_REQUEST_HOURS
+from export.rows import shares
 from export.rows.calls import Calls
 from export.rows.listed_calls import read_listed
 from export.rows.request_rules import RequestRules
@@ -342,3 +343,43 @@ def test_kept_calls_equal_a_new_export_and_end_with_the_true_costs(tmp_path, see
     assert {*service.ask(totals)} == truth
     costs = service.ask("SELECT user_request_id, cost FROM requests WHERE flag_key = 'route'")
     assert {*costs} == {(request, cost) for request, *_, cost in truth}
+
+
+def test_a_call_has_its_prompt_version_and_the_parts_of_its_tokens(service):
+    parts = {"reasoningTokens": 30, "cacheWriteTokens": 50}
+    service.attempt(1, "r", eventId="e", promptVersion="v2", flag="tone")
+    service.attempt(1, "r", eventId="e", promptVersion="none")
+    service.bill(1 + SECOND, "r", 1, eventId="e.call", **parts)
+    service.attempt(2, "s", eventId="f", promptVersion="v3")
+    service.bill(2 + SECOND, "s", 1, eventId="f.call", **parts, **listed({"helper": True}, parts))
+    query = "SELECT prompt_version, reasoning_tokens, cache_write_tokens FROM model_calls ORDER BY called_at, step"
+    assert service.ask(query) == [("v2", 30, 50), ("v3", None, None), ("v3", 30, 50)]
+
+
+@pytest.mark.parametrize("records_per_share", [1_000_000, 4])
+def test_an_abandoned_stream_gets_the_mean_of_its_model_and_hour(service, monkeypatch, records_per_share):
+    monkeypatch.setattr(shares, "RECORDS_PER_SHARE", records_per_share)
+    abandoned = {"model": "a", "ending": "abandoned"}
+    helper = {"model": "a", "helper": True, "estimatedCost": 1}
+    for number, (request, model, cost, more) in enumerate([
+        ("cheap", "a", 1, {}),
+        ("dear", "a", 4, listed({"model": "a", "estimatedCost": 3}, helper)),
+        ("left", "a", None, {"abandoned": True}),
+        ("left in a list", "a", None, listed(abandoned)),
+        ("left and billed", "a", None, listed(abandoned)),
+        ("left with a cost", "a", 9, {"abandoned": True}),
+        ("left alone", "b", None, {"abandoned": True}),
+        ("unpriced", "a", None, {"outputTokens": 5}),
+    ]):  # fmt: skip
+        service.attempt(1 + number * SECOND, request, eventId=request, modelRoute=model)
+        service.bill(1 + number * SECOND, request, cost, eventId=f"{request}.call", **more)
+    service.bill(1 + 9 * SECOND, "left and billed", 2, flag=None)
+    service.attempt(1 + HOUR, "later", modelRoute="a")
+    service.bill(1 + HOUR, "later", 100)
+
+    assert service.ask("SELECT user_request_id, cost FROM model_calls WHERE cost_is_estimated ORDER BY 1") == [
+        ("left", 2),
+        ("left in a list", 2),
+    ]
+    assert service.ask("SELECT sum(cost) FROM model_calls") == [(120,)]
+    assert service.ask("SELECT sum(cost) FROM requests") == [(116,)]
