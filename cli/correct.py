@@ -13,7 +13,8 @@ from cli.console import ExitCode, JsonOption, print_result, print_table, progres
 from contracts.errors import SettingsError
 from contracts.text.one_line import safe_text, shorten
 from contracts.times import format_time, parse_time_range
-from operations.correcting.changes import parse_changes
+from export.stored_calls import read_calls
+from operations.correcting.changes import parse_changes, parse_model_changes
 from operations.correcting.decisions import DECISION_MEANINGS, RESOLVED_CODES
 from operations.correcting.selection import OutcomeSelection
 from operations.correcting.session import CorrectionSession
@@ -66,6 +67,22 @@ def correct(  # noqa: PLR0913, PLR0917 - the options of one command
             "--rename", metavar="OLD=NEW", help="Rename a number or boolean, as in amount_usd=amount; repeatable."
         ),
     ] = None,
+    model: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME", help="Price or scale only the calls of this model, as model_calls.model names it."
+        ),
+    ] = None,
+    price: Annotated[
+        str | None,
+        typer.Option(
+            metavar="RATES",
+            help="Fill in missing costs. Per million tokens, as in input=2,cached=0.5,cache_write=2.5,output=8.",
+        ),
+    ] = None,
+    was: Annotated[
+        str | None, typer.Option(metavar="RATES", help="With --price, also replace the costs that these rates give.")
+    ] = None,
     why: Annotated[str, typer.Option(metavar="TEXT", help="Why the numbers were wrong, for the history.")] = "",
     undo: Annotated[bool, typer.Option("--undo", help="Take back these changes in the selected outcomes.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the count and the totals.")] = False,
@@ -75,7 +92,12 @@ def correct(  # noqa: PLR0913, PLR0917 - the options of one command
 
     No number is scaled twice. Exits 4 if some outcomes cannot be corrected.
     """
-    changes = parse_changes(scales or (), assignments or (), renames or ())
+    if (model, price, was) == (None, None, None):
+        changes = parse_changes(scales or (), assignments or (), renames or ())
+    elif assignments or renames:
+        raise SettingsError("--model works only with --price or --scale; run --set or --rename without it")
+    else:
+        changes = parse_model_changes(model, scales or (), price, was)
     if not event and any(change.action == "set" and change.number is not None for change in changes):
         raise SettingsError("--set would add its field to outcomes of every name; choose some with --event")
     why = safe_text(why.strip())
@@ -95,7 +117,16 @@ def correct(  # noqa: PLR0913, PLR0917 - the options of one command
 
     settings = load()
     book = known_flags(settings.flags, open_storage(settings.lake)).usable_contracts()
-    session = CorrectionSession(settings, KafkaReader(settings), book, selection, changes, why=why, is_undo=undo)
+    session = CorrectionSession(
+        settings,
+        KafkaReader(settings),
+        book,
+        selection,
+        changes,
+        read_calls=partial(read_calls, settings.lake),
+        why=why,
+        is_undo=undo,
+    )
     send = partial(publish, settings.librdkafka(), {"outcome": settings.outcomes_topic})
     with progress_bar("outcomes") as progress, rare_gc():
         summary = session.run(None if dry_run else send, progress)

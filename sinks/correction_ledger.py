@@ -20,16 +20,24 @@ _DIRECTORY: Final = f"{Folder.REPLAYS}/corrections"
 _PLANNED: Final = ".planned.json"
 _SENT: Final = ".sent.json"
 
+Rates = tuple[tuple[str, float], ...]
+"""Dollars per million tokens, by names such as `input`."""
+
 
 class NumberChange(msgspec.Struct, frozen=True, omit_defaults=True):
     """A change of one field of outcomes."""
 
-    action: Literal["scale", "set", "rename"]
+    action: Literal["scale", "set", "rename", "price"]
     field: str
     number: float | None
     """The factor, or the new value. None removes the field."""
     new_name: str | None = None
     """For `rename`: the field that gets the value."""
+    model: str | None = None
+    """For `scale` and `price`: only the calls of this model change."""
+    rates: Rates = ()
+    former_rates: Rates = ()
+    """For `price`: the new rates, and the rates of the costs to replace."""
 
     @property
     def written_field(self) -> str:

@@ -16,6 +16,7 @@ from contracts.text.formatting import duration
 from contracts.text.one_line import safe_bytes, safe_text, shorten
 from contracts.times import format_time
 from contracts.wire.positions import Position, format_position
+from operations.correcting.prices import format_rates
 from operations.dead_letters.corrections import OldValues
 from readout.format import with_visible_spaces
 from sinks.correction_ledger import CorrectionEntry
@@ -265,8 +266,14 @@ def history_json(entries: Iterable[PastCommand]) -> list[dict[str, Any]]:
 def _correction_json(entry: CorrectionEntry) -> dict[str, Any]:
     """Return a run of `evidence correct`, with the options that repeat it. `letters` counts its outcomes."""
     command = entry.command
-    changed: dict[str, dict[str, str]] = {}
+    changed: dict[str, Any] = {}
     for change in command.changes:
+        if change.model:
+            changed["model"] = change.model
+        if change.action == "price":
+            rates = {"price": change.rates, "was": change.former_rates}
+            changed |= {option: format_rates(rates[option]) for option in rates if rates[option]}
+            continue
         number = "" if change.number is None else repr(change.number).removesuffix(".0")
         changed.setdefault(change.action, {})[change.field] = change.new_name or number
 

@@ -1,4 +1,4 @@
-"""Parses the options `--scale`, `--set` and `--rename`, and applies them to the numbers of an outcome. Pure."""
+"""Parses the options that change numbers, such as `--scale`, and applies them to the numbers of an outcome. Pure."""
 
 import math
 from collections.abc import Iterable
@@ -7,12 +7,17 @@ from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from contracts.errors import SettingsError
 from contracts.events import ListedCall
+from contracts.metrics.request_fields import COST_FIELD, is_usage
 from contracts.wire.limits import MAX_NAME_LENGTH
 from contracts.wire.markers import CALLS_FIELD, MARKER_PREFIX, UNREADABLE_PREFIX
 from contracts.wire.spellings import call_field, canonical_field
+from operations.correcting.calls import CallContext
+from operations.correcting.model_changes import Report, is_whole, reprice, scale_part
+from operations.correcting.prices import parse_rates
 from sinks.correction_ledger import NumberChange
 
 OutcomeFields = dict[str, Any]
@@ -47,34 +52,75 @@ def parse_changes(
     return (*sorted(changes, key=attrgetter("field")), *name_changes)
 
 
-def apply_changes(outcome: OutcomeFields, changes: Iterable[NumberChange]) -> OutcomeFields:
+def parse_model_changes(
+    model: str | None, scales: Iterable[str], price: str | None, was: str | None
+) -> tuple[NumberChange, ...]:
+    """Parse the options that change the calls of one model. Raises SettingsError."""
+    if not model:
+        raise SettingsError("a price is that of one model; add --model, with a name from model_calls.model")
+    if price is None:
+        if was is not None or not scales:
+            raise SettingsError("nothing to correct; add the new rates, such as --price input=2,cached=0.5,output=8")
+        changes = parse_changes(scales, ())
+        if other := next((change.field for change in changes if not is_usage(change.field)), None):
+            raise SettingsError(f"--model cannot scale {other[:80]}; scale a cost or tokens, or leave out --model")
+        return tuple(replace(change, model=model) for change in changes)
+
+    if scales:
+        raise SettingsError("--price and --scale cannot be combined; run the command once for each")
+    rates, former_rates = parse_rates("--price", price), () if was is None else parse_rates("--was", was)
+    return (NumberChange("price", COST_FIELD, None, model=model, rates=rates, former_rates=former_rates),)
+
+
+def apply_changes(
+    outcome: OutcomeFields,
+    changes: Iterable[NumberChange],
+    call: CallContext | None = None,
+    report: Report = lambda _: None,
+) -> OutcomeFields:
     """Return the outcome with other numbers. Raises OverflowError if a result does not fit a double.
 
     Listed calls follow their total. If a cost of 4 is set to 1, calls of 1 and 3 then cost 0.25 and 0.75.
+
+    A change of one model needs the outcome's context as a `call`. `report` is told why a call of it stays as it is.
     """
-    corrected = dict(outcome)
     for change in changes:
-        names = _find_spellings(change.field, tuple(corrected))
-        if change.new_name:
-            if not names or _find_spellings(change.new_name, tuple(corrected)):
-                continue  # a rename overwrites nothing
-            corrected[change.new_name] = corrected[names[0]]
-            corrected.pop(UNREADABLE_PREFIX + change.new_name, None)
-
-        if CALLS_FIELD in corrected and change.field in _LISTED_FIELDS:
-            total = corrected[names[0]] if names else None
-            corrected[CALLS_FIELD] = _change_calls(corrected[CALLS_FIELD], change, total)
-
-        if change.number is None:
-            for name in names:
-                del corrected[name]
-        elif change.action == "scale":
-            for name in names:
-                corrected[name] = _multiply(corrected[name], change.number)
+        if change.model is None:
+            outcome = _change_field(outcome, change)
+        elif call is None:
+            continue
+        elif change.action == "price":
+            outcome = reprice(outcome, change, call, report)
+        elif is_whole(outcome, change.model, call):
+            outcome = _change_field(outcome, change)
         else:
-            for name in names or [change.field]:
-                corrected[name] = change.number
-                corrected.pop(UNREADABLE_PREFIX + name, None)
+            outcome = scale_part(outcome, change, call, report)
+    return outcome
+
+
+def _change_field(outcome: OutcomeFields, change: NumberChange) -> OutcomeFields:
+    corrected = dict(outcome)
+    names = _find_spellings(change.field, tuple(corrected))
+    if change.new_name:
+        if not names or _find_spellings(change.new_name, tuple(corrected)):
+            return corrected  # a rename overwrites nothing
+        corrected[change.new_name] = corrected[names[0]]
+        corrected.pop(UNREADABLE_PREFIX + change.new_name, None)
+
+    if CALLS_FIELD in corrected and change.field in _LISTED_FIELDS:
+        total = corrected[names[0]] if names else None
+        corrected[CALLS_FIELD] = _change_calls(corrected[CALLS_FIELD], change, total)
+
+    if change.number is None:
+        for name in names:
+            del corrected[name]
+    elif change.action == "scale":
+        for name in names:
+            corrected[name] = _multiply(corrected[name], change.number)
+    else:
+        for name in names or [change.field]:
+            corrected[name] = change.number
+            corrected.pop(UNREADABLE_PREFIX + name, None)
     return corrected
 
 

@@ -11,19 +11,29 @@ from itertools import groupby, pairwise
 from operator import attrgetter
 from typing import Final, Literal, NamedTuple
 
+from msgspec.structs import replace
+
 from contracts.wire.positions import BLOCK_SIZE, Position
+from operations.correcting.calls import CallContext
 from operations.correcting.changes import OutcomeFields, apply_changes
+from operations.correcting.model_changes import Remark, RemarkCode
 from operations.correcting.stored import Obstacle, StoredOutcome, StoredVersion
 from sinks.correction_ledger import CorrectionBatch, NumberChange
 
 DecisionCode = (
-    Literal["send", "done", "unchanged", "unread", "waiting", "scaled", "no_original", "overflow", "refused"] | Obstacle
+    Literal["send", "done", "unchanged", "unread", "waiting", "scaled", "no_original", "overflow", "refused"]
+    | Obstacle
+    | RemarkCode
 )
 
 DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "send": "needs this change",
     "done": "an earlier run has done this",
     "unchanged": "has nothing to change",
+    "billed": "keeps its gateway's bill",
+    "no_usage": "has neither tokens nor a cost, like an abandoned or failed call",
+    "unpriced": "a call keeps its cost",
+    "undivided": "its total is not divided among its calls; correct it without --model",
     "unread": "not in the lake yet; run this again after the workers' next checkpoint",
     "waiting": "its last correction is not in the lake yet; run this again after the workers' next checkpoint",
     "scaled": "scaled by another factor already; undo that first, see: evidence dlq history",
@@ -36,7 +46,7 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "attribute": "its flag file has not kept that attribute; select it by other options",
 }
 
-RESOLVED_CODES: Final[frozenset[DecisionCode]] = frozenset({"send", "done", "unchanged"})
+RESOLVED_CODES: Final[frozenset[DecisionCode]] = frozenset({"send", "done", "unchanged", "billed", "no_usage"})
 """Decisions that leave nothing to fix."""
 
 
@@ -47,7 +57,9 @@ class CorrectionDecision(NamedTuple):
     fields: OutcomeFields | None = None
     """The corrected outcome, if it is sent."""
     problem: str = ""
-    """Why workers would reject the correction."""
+    """Why workers would reject the correction, or why a call keeps its cost."""
+    remark: Remark | None = None
+    """Why a call of a corrected outcome stays wrong."""
 
 
 class _EarlierChanges(NamedTuple):
@@ -81,7 +93,8 @@ class CorrectionJudge:
             for block in batch.corrected:
                 self._batches[block[:-1]].append((number, block[-1], batch))
 
-    def decide(self, outcome: StoredOutcome) -> CorrectionDecision:
+    def decide(self, outcome: StoredOutcome, call: CallContext | None = None) -> CorrectionDecision:
+        """Return the decision. Changes of one model need the outcome's context as a `call`."""
         versions = [[*copies] for _, copies in groupby(outcome.records, attrgetter("version"))]
 
         # A batch that lists the version which still counts is on its way, unless workers have read past it.
@@ -97,31 +110,39 @@ class CorrectionJudge:
         if earlier is None:
             return CorrectionDecision("no_original")
         try:
-            decision = self._undo(earlier) if self._is_undo else self._change(outcome.records[-1].fields, earlier)
+            current = outcome.records[-1].fields
+            decision = self._undo(earlier, call) if self._is_undo else self._change(current, earlier, call)
         except OverflowError:
             return CorrectionDecision("overflow")
         return CorrectionDecision(outcome.obstacle) if outcome.obstacle and decision.code == "send" else decision
 
-    def _change(self, current: OutcomeFields, earlier: _EarlierChanges) -> CorrectionDecision:
-        scaled = _find_factors(earlier.in_force)
-        changes = [
-            change for change in self._changes if change.action != "scale" or scaled.get(change.field) != change.number
-        ]
-        if any(change.action == "scale" and change.field in scaled for change in changes):
-            return CorrectionDecision("scaled")
+    def _change(self, current: OutcomeFields, earlier: _EarlierChanges, call: CallContext | None) -> CorrectionDecision:
+        scalings = _find_scalings(earlier.in_force)
+        changes = []
+        for change in self._changes:
+            overlapping = [scaling for scaling in scalings if change.action == "scale" and _overlap(scaling, change)]
+            if any(_includes(scaling, change) for scaling in overlapping):
+                continue
+            if overlapping and (change.model is None or apply_changes(current, [change], call) != current):
+                return CorrectionDecision("scaled")
+            changes.append(change)
 
-        corrected = apply_changes(current, changes)
+        remarks: list[Remark] = []
+        corrected = apply_changes(current, changes, call, remarks.append)
+        unresolved = next((remark for remark in remarks if remark.code not in RESOLVED_CODES), None)
         if corrected != current:
-            return CorrectionDecision("send", corrected)
-        return CorrectionDecision(
-            "done" if any(change in earlier.in_force for change in self._changes) else "unchanged"
-        )
+            return CorrectionDecision("send", corrected, remark=unresolved)
+        if unresolved:
+            return CorrectionDecision(unresolved.code, problem=unresolved.problem)
+        if any(change in earlier.in_force for change in self._changes):
+            return CorrectionDecision("done")
+        return CorrectionDecision(remarks[0].code if remarks else "unchanged")
 
-    def _undo(self, earlier: _EarlierChanges) -> CorrectionDecision:
+    def _undo(self, earlier: _EarlierChanges, call: CallContext | None) -> CorrectionDecision:
         if not any(change in earlier.in_force for change in self._changes):
             return CorrectionDecision("unchanged")
         remaining = [change for change in earlier.in_force if change not in (*self._changes, *earlier.replaced)]
-        return CorrectionDecision("send", apply_changes(earlier.source, remaining))
+        return CorrectionDecision("send", apply_changes(earlier.source, remaining, call))
 
     def _read_earlier_changes(self, versions: Sequence[Sequence[StoredVersion]]) -> _EarlierChanges | None:
         """Return the changes of an outcome, given the copies of each version. None if its beginning was deleted."""
@@ -152,17 +173,28 @@ class CorrectionJudge:
         return [(number, batch) for number, bits, batch in in_block if bits >> offset % BLOCK_SIZE & 1]
 
 
-def _find_factors(in_force: Iterable[NumberChange]) -> dict[str, float | None]:
-    """Return the factor by which each field is scaled. A number keeps its factor under a new name."""
-    factors: dict[str, float | None] = {}
+def _find_scalings(in_force: Iterable[NumberChange]) -> list[NumberChange]:
+    """Return the scalings among some changes. A number keeps its factor under a new name."""
+    scalings: list[NumberChange] = []
     for change in in_force:
         if change.action == "scale":
-            factors[change.field] = change.number
+            scalings.append(change)
         elif change.new_name:
-            factors.pop(change.new_name, None)
-            if change.field in factors:
-                factors[change.new_name] = factors[change.field]
-    return factors
+            scalings = [scaling for scaling in scalings if scaling.field != change.new_name]
+            scalings += [
+                replace(scaling, field=change.new_name) for scaling in scalings if scaling.field == change.field
+            ]
+    return scalings
+
+
+def _overlap(scaling: NumberChange, other: NumberChange) -> bool:
+    """Return whether two scalings may change the same number."""
+    return scaling.field == other.field and (scaling.model == other.model or None in {scaling.model, other.model})
+
+
+def _includes(scaling: NumberChange, other: NumberChange) -> bool:
+    """Return whether a scaling has done all that another scaling of its field would do."""
+    return scaling.number == other.number and scaling.model in {None, other.model}
 
 
 def _after_command(earlier: _EarlierChanges, changes: Sequence[NumberChange], *, is_undo: bool) -> _EarlierChanges:

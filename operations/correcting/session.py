@@ -1,6 +1,7 @@
 """One run of `evidence correct`: connects the stored outcomes, the decisions, the ledger and the producer."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import cache
 from typing import Final
 from uuid import uuid4
@@ -11,13 +12,15 @@ import pyarrow as pa
 from contracts.dead_letters import CORRECTED_HEADER
 from contracts.errors import SettingsError, TopicsUnfit
 from contracts.events import UNASSIGNED_EVENT, UnassignedRequest
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.text.lookalikes import closest_name
-from contracts.wire.markers import CORRECTED_MARKER, VERSION_MARKER
+from contracts.wire.markers import CALLS_FIELD, CORRECTED_MARKER, VERSION_MARKER
 from contracts.wire.partitioners import murmur2_partition
-from contracts.wire.positions import PositionSet, format_position
+from contracts.wire.positions import Position, PositionSet, format_position
 from contracts.wire.spellings import call_field
+from operations.correcting.calls import CallContext, ReadCalls
 from operations.correcting.changes import OutcomeFields
 from operations.correcting.decisions import CorrectionDecision, CorrectionJudge
 from operations.correcting.selection import OutcomeSelection
@@ -40,6 +43,8 @@ Publish = Callable[[Sequence[SyntheticMessage]], object]
 """Returns once the brokers have acknowledged all messages, or raises KafkaUnavailable."""
 
 _BATCH_OUTCOMES: Final = 10_000  # each batch takes two writes to the ledger
+_CHECKED_OUTCOMES: Final = 1_000
+_LISTED_MODELS: Final = 20
 
 _REQUEST_BOOLEANS: Final = frozenset(
     info.alias or name for name, info in UnassignedRequest.model_fields.items() if info.annotation == bool | None
@@ -60,6 +65,7 @@ class CorrectionSession:
         selection: OutcomeSelection,
         changes: tuple[NumberChange, ...],
         *,
+        read_calls: ReadCalls,
         why: str = "",
         is_undo: bool = False,
     ) -> None:
@@ -67,6 +73,8 @@ class CorrectionSession:
         self._settings = settings
         self._reader = reader
         self._selection = selection
+        self._read_calls = read_calls
+        self._calls: Mapping[Position, CallContext] = {}
         self._command = CorrectionCommand(uuid4().hex, Clock().now(), why, selection.as_json(), changes, is_undo)
         self._topic = settings.outcomes_topic
         self._decoder = BatchDecoder(book, settings.max_value_bytes, settings.max_future)
@@ -80,13 +88,15 @@ class CorrectionSession:
     ) -> CorrectionSummary:
         """Publish the corrections; without `publish`, only count them. After an error, run it again.
 
-        Raises SettingsError for a misspelt field.
+        Raises SettingsError for a misspelt field or model.
         """
         ends = self._read_ends()
         # Read the ledger first. If another command then corrects some of the outcomes, this one cannot write to it.
         batches = self._ledger.read(ends, settle=publish is not None)
+        self._find_calls(batches)
         outcomes = read_outcomes(self._settings.lake, self._selection)
         self._check_fields(outcomes, batches)
+        self._check_model(outcomes)
         for manifest in outcomes.manifests:
             self._suppression.follow(manifest)
 
@@ -121,7 +131,7 @@ class CorrectionSession:
         """
         now = Clock().now()
         counted = [outcome.records[-1] for outcome in outcomes]
-        decisions = [*map(judge.decide, outcomes)]
+        decisions = [judge.decide(outcome, self._context_of(outcome)) for outcome in outcomes]
         values = {
             index: _encode_correction(decision.fields, next_version(counted[index].version))
             for index, decision in enumerate(decisions)
@@ -153,6 +163,36 @@ class CorrectionSession:
                 key = units[index].encode()
                 outgoing.append(SyntheticMessage("outcome", key, values[index], now // 1_000, partition, headers))
         return corrected, outgoing
+
+    def _find_calls(self, batches: Sequence[CorrectionBatch]) -> None:
+        """Read the models of calls, if this command needs them, or a command that its undo may have to repeat."""
+        commands = [self._command, *(batch.command for batch in batches if self._command.is_undo)]
+        if not any(change.model for command in commands for change in command.changes):
+            return
+        calls = self._read_calls(self._selection.since, self._selection.until)
+        self._calls = calls.contexts
+        if self._command.changes[0].model and not self._selection.events:
+            self._selection = replace(self._selection, events=sorted({DEFAULT_CALL_EVENT, *calls.events}))
+
+    def _context_of(self, outcome: StoredOutcome) -> CallContext | None:
+        contexts = (self._calls.get(record.position) for record in outcome.records)
+        return next(filter(None, contexts), None) if self._calls else None
+
+    def _check_model(self, outcomes: StoredOutcomes) -> None:
+        """Raise SettingsError if no selected outcome has a call of the command's model."""
+        model = self._command.changes[0].model
+        if model is None or not len(outcomes):
+            return
+        known = set[str | None]()
+        for batch in outcomes.batches(_CHECKED_OUTCOMES):
+            for outcome in batch:
+                if context := self._context_of(outcome):
+                    listed = outcome.records[-1].fields.get(CALLS_FIELD)
+                    known.update(map(context.name_model, msgspec.json.decode(listed)) if listed else [context.model])
+            if model in known:
+                return
+        names = ", ".join(name[:80] for name in sorted(filter(None, known))[:_LISTED_MODELS]) or "none"
+        raise SettingsError(f"no selected call has the model {model[:80]!r}; their names in model_calls are: {names}")
 
     def _check_fields(self, outcomes: StoredOutcomes, batches: Sequence[CorrectionBatch]) -> None:
         """Raise SettingsError for a field that no selected outcome, metric or earlier correction has."""

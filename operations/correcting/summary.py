@@ -50,6 +50,8 @@ class CorrectionSummary:
         if decision.code not in RESOLVED_CODES and len(group.named) < _MAX_NAMED:
             group.named.append(_name_outcome(position, outcome))
 
+        if decision.remark:
+            self.add(position, outcome, CorrectionDecision(decision.remark.code, problem=decision.remark.problem))
         if decision.fields is not None:
             for name in self._fields:
                 total = self._totals[outcome["event"], outcome.get("flagKey", ""), name]
