@@ -98,6 +98,8 @@ class MetricSample:
 
     For example, a unit with 3 events for 4 answered calls contributes 0.25 to `missing_event_share`.
     """
+    abandoned_share: float = 0.0
+    """For a cost or tokens: the share of a unit's events that are abandoned streams without a value, on average."""
     identified: tuple[int, int] = (0, 0)
     """For a metric per customer: the number of assigned units that name a customer, and of all assigned units."""
     parts: Sequence[MetricSample] = ()

@@ -10,7 +10,7 @@ from contracts.metrics.request_fields import COST_FIELD
 from contracts.wire.spellings import call_field
 
 PRICE_FIX: Final = (
-    "Give the client your own prices (`prices=` in Python); past calls get none, so a test may need a restart. Or "
+    "Give the client your own prices (`prices=` in Python), and price past calls with `evidence correct --price`. Or "
     "make tokens the guardrail: in the flag file, change the field of the cost metrics to outputTokens."
 )
 """The two ways out for calls without a price. The readout and the doctor give the same advice."""

@@ -218,6 +218,13 @@ class Cause(Enum):
         "{other_lacks:share} of {other}'s: does a model have no price?",
         PRICE_FIX + " If the model is free, add {free} to the metric. Do the same if the zeros are cache hits.",
     )
+    ABANDONED_STREAMS = CauseWording(
+        "unfit",
+        "Users abandoned {abandoned:share} of {variation}'s streams, against {other_abandoned:share} of {other}'s. "
+        "Such calls are billed, but have no value for {metrics}.",
+        "Find out why users leave. To measure these calls, read each stream to its end after its user has left, or "
+        "publish your gateway's bills.",
+    )
     LACKS_CALLS = CauseWording(
         "unfit",
         "After a unit's first call, {has:share} of {variation}'s answered calls have an event for {metrics}, and "

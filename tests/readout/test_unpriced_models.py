@@ -1,13 +1,20 @@
 """A release with the flag file of `evidence init`, whose models have no price."""
 
 import json
+import re
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from contracts.metrics.traits import PRICE_FIX
 from contracts.times import format_time
 from readout.decide.explain.explanation import summary
+from readout.decide.readout import readout
+from readout.observe.lake import observe
 from tests.support.flag_services.splits import FLAGS
+from tests.support.pipeline.lab import Lab
+from tests.support.readout.answer_lake import flag_in_its_test
+from tests.support.readout.lakes import joined
 from tests.support.readout.starter_release import StarterRehearsal
 
 pytestmark = pytest.mark.slow
@@ -74,3 +81,26 @@ def test_a_candidate_that_only_fails_does_not_lack_a_price(release):
     release.work()
     assert "candidate" in release.readout().provisional[1].variations  # it has a latency
     assert "price" not in summary(release.readout())
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("is_abandoned", [True, False])
+def test_abandoned_streams_are_named_instead_of_a_price(tmp_path, is_abandoned):
+    start = datetime.now(UTC) - timedelta(days=4)
+    lab = Lab(contracts=(flag_in_its_test(start),))
+    for number in range(800):
+        variation, model = [("v1", "gpt-4o"), ("v2", "gpt-4.1")][number % 2]
+        lacks_cost = number // 2 % (5 if variation == "v2" else 50) == 0
+        cost = {"abandoned": is_abandoned} if lacks_cost else {"estimatedCost": 0.003 + number % 7 / 10_000}
+        names = {"flagKey": "answer", "unitId": f"user_{number}", "variation": variation}
+        names["timestamp"] = (start + timedelta(minutes=7 * number)).isoformat()
+        for topic, fields in (
+            ("exposures", {"event": "shown", "eventId": f"e{number}", "assignmentUnit": "user", "modelRoute": model}),
+            ("outcomes", {"event": "ai_model_call", "eventId": f"e{number}.call", "latencyMs": 800, **cost}),
+            ("outcomes", {"event": "task_done", "solved": number % 3 > 0}),
+        ):
+            lab.publish(topic, json.dumps(names | fields).encode())
+
+    said = str(readout(observe(joined(tmp_path, lab), "answer", datetime.now(UTC))).proofs)
+    assert bool(re.search(r"Users abandoned 20.?\d?% of v2's streams, against 2.?\d?% of v1's", said)) == is_abandoned
+    assert ("does a model have no price?" in said) != is_abandoned

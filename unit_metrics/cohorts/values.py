@@ -52,6 +52,8 @@ class GroupValues:
     is_per_call: bool = False
     share_without_field: npt.NDArray[np.float32] | None = None
     """The share of the unit's events that lack the metric's field. None if that does not matter."""
+    abandoned_percent: npt.NDArray[np.uint8] | None = None
+    """For a cost or tokens: the percentage of the unit's events that lack them because a stream was abandoned."""
     reports: ReportingCounts | None = None
     """Each unit's counts of events and answered requests; None unless the metric may have an event per request."""
     failures: RequestFailures | None = None
@@ -90,6 +92,7 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
         is_read,
         total,
         share_without_field=group.metric_column(metric.name, "_lacking") if may_lack_terms else None,
+        abandoned_percent=group.metric_column(metric.name, "_abandoned"),
         reports=None if events is None else ReportingCounts(events, group.answers(metric.window, per_step=per_step)),
         failures=RequestFailures(group["unanswered"], group["requests"]),
         history=group.metric_column(metric.name, HISTORY_PART),

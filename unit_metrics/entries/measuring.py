@@ -214,6 +214,9 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
         lacking.append(in_window.count(_is_marked(readings, "is_unpriced") & (readings[column.name] == 0)))
     if lacking:
         yield "_lacking", np.divide(sum(lacking), np.maximum(read_counts, 1), dtype=np.float32)
+    if metric.reads_usage:
+        abandoned = in_window.count(_is_marked(readings, "is_abandoned") & _lacks_field(column, readings))
+        yield "_abandoned", np.rint(100 * abandoned / np.maximum(read_counts, 1)).astype(np.uint8)
     if column.may_report_calls:
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
 
@@ -274,6 +277,10 @@ def _summarise_early(column: MetricColumn, readings: UnitEvents, early: EventRan
     known = early.among(is_known)
     values = filter_array(readings[column.name], is_known)
     return aggregate_ranges(column.metric, values, known.start, known.stop).astype(np.float32)
+
+
+def _lacks_field(column: MetricColumn, readings: UnitEvents) -> Booleans:
+    return np.asarray(readings.has_value(column.name) & np.isnan(readings[column.name]))
 
 
 def _is_marked(readings: UnitEvents, column: str) -> Booleans:

@@ -12,6 +12,7 @@ import pyarrow.compute as pc
 from contracts.durations import Duration, Instant
 from contracts.flags import Contract
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
+from contracts.metrics.request_fields import ABANDONED_FIELD
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
@@ -107,6 +108,7 @@ class ReadingConverter:
                 "named": pa.int16(),  # the variation that the event names
                 "is_outcome": pa.bool_(),
                 "is_unpriced": pa.bool_(),
+                "is_abandoned": pa.bool_(),
                 **dict.fromkeys(self.findings.columns, pa.int64()),
                 **({"retries": pa.int32()} if self.with_retries else {}),
                 **({REQUEST_CODE: pa.int32()} if self.flagless_columns else {}),
@@ -162,6 +164,7 @@ class ReadingConverter:
             "checksum": _checksums(rows),
             "named": rows["variation"],
             "is_unpriced": events.is_unpriced(),
+            "is_abandoned": events.numbers(ABANDONED_FIELD) > 0,
         }
         for column in self.sources[0].columns:
             columns[column.name] = events.readings(column.metric)

@@ -460,10 +460,16 @@ def _has_rows(stats: MetricStats, part: int = 0) -> list[bool]:
     return [sample.units_with_rows > 0 for sample in samples]
 
 
+def _abandoned_shares(stats: MetricStats) -> list[float]:
+    """Return for control and the candidate the share of the calls that lack a metric's usage since they were left."""
+    pair = stats.provisional or stats.overall
+    return [max(part.abandoned_share for part in (sample, *sample.parts)) for sample in pair]
+
+
 def _missing_data_objection(
     assessment: CandidateAssessment, metric: Metric | RatioMetric, missing: MissingData
 ) -> ReleaseObjection:
-    """Return the objection to missing data. It names failures or refusals if they explain over half of the gap."""
+    """Return the objection to missing data. It names a cause, such as failures, that explains half of the gap."""
     observed = assessment.observed
     control, candidate = assessment.names
     variation, other = (candidate, control) if missing.is_of_candidate else (control, candidate)
@@ -475,9 +481,15 @@ def _missing_data_objection(
     cost_part = _find_cost_part(assessment, metric)
     if cost_part is None and missing.kind == "fields":  # a gateway's own event may have a cost of 0 too
         cost_part = next((index for index, part in enumerate(metric.parts) if doubts_free_calls(part)), None)
+    abandoned = _abandoned_shares(assessment.stats.metrics[metric.name])
+    own_abandoned, other_abandoned = abandoned[missing.is_of_candidate], abandoned[not missing.is_of_candidate]
+    lacks_usage = missing.kind in {"values", "zeros", "outcomes", "fields"}
+
     cause = _MISSING_DATA_CAUSES[missing.kind]
     why = "was the field renamed?"
-    if missing.kind == "outcomes":
+    if lacks_usage and own_abandoned - other_abandoned > missing.shares.gap / 2:
+        cause = Cause.ABANDONED_STREAMS
+    elif missing.kind == "outcomes":
         why = f"are outcomes lost? In {other}, only failed calls lack a value, and those are not counted here."
     elif missing.kind in {"values", "zeros"} and failed_share > missing_share / 2:
         cause, why = Cause.LACKS_VALUES, f"{share(failed_share)} had a call that failed or was cancelled."
@@ -493,6 +505,8 @@ def _missing_data_objection(
         other_has=missing.shares.expected,
         lacks=missing_share,
         other_lacks=1 - missing.shares.expected,
+        abandoned=own_abandoned,
+        other_abandoned=other_abandoned,
         why=why,
         place="",
         unit=metric.unit,

@@ -161,6 +161,7 @@ def sample_from(sums: SampleSums, quantile: float | None = None, calls_up_to: Ra
         unserved_share=failures.all_failed / sums.weight,
         missing_field_share=_average(fields.missing, fields.units),
         excused_field_share=_average(fields.excused, fields.units),
+        abandoned_share=sums.abandoned / sums.units,
         later_call_share=_average(reports.later_calls, sums.units_with_rows),
         missing_event_share=_average(reports.missing_events, sums.units_with_rows),
         extra_event_share=_average(reports.extra_events, sums.units_with_rows),

@@ -146,6 +146,8 @@ class SampleSums(NamedTuple):
     units_with_rows: int = 0
     units_with_zero: int = 0
     cached_units: int = 0
+    abandoned: float = 0.0
+    """The sum of the shares of each unit's events that are abandoned streams without a value."""
     failures: FailureSums | None = None
     missing_fields: MissingFieldSums | None = None
     reports: ReportSums | None = None
@@ -180,6 +182,7 @@ def sum_sample(
         units_with_rows=int(np.count_nonzero(has_rows)),
         units_with_zero=int(np.count_nonzero(has_rows & (totals == 0))),
         cached_units=0 if values.is_cached is None else int(np.count_nonzero(is_due & values.is_cached[rows])),
+        abandoned=0 if values.abandoned_percent is None else int(values.abandoned_percent[rows][is_due].sum()) / 100,
         failures=_sum_failures(values, weights, rows, lacks_rows=is_due & ~has_rows),
         missing_fields=_sum_missing_fields(values, rows, has_value, has_rows),
         reports=_sum_reports(values, rows, has_rows),
