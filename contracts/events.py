@@ -44,6 +44,9 @@ HEARTBEAT_UNIT_PREFIX: Final = "flag:"
 Its unit ID is this prefix followed by the flag key.
 """
 
+TOOL_EVENT: Final = "ai_tool_call"
+"""The name of the clients' outcome for a tool that a service has run."""
+
 UNASSIGNED_EVENT: Final = "ai_unassigned_request"
 """The name of an `UnassignedRequest`. As a call outcome without a flag, it would count for every flag of its unit."""
 

@@ -539,7 +539,8 @@ class Experiment(_Block):
     )
     attributes: tuple[Name, ...] | None = Field(
         None,
-        description="Attributes that facts and exports keep, for segments and a balance test. Without the list, all.",
+        description="Attributes that facts and exports keep, for segments and a balance test. Without the list, all. "
+        "Events without a flag keep those that any flag keeps.",
     )
     metrics: dict[Name, AnyMetric] = Field(default_factory=dict, description="The metrics by name.")
     primary_metric: Name | None = Field(None, description="The metric that the candidate should improve.")

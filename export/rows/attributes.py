@@ -10,9 +10,9 @@ from functools import cached_property
 
 import pyarrow as pa
 
+from contracts.flag_files.kept_attributes import is_own_attribute, kept_without_flag
 from contracts.flags import Contract
 from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
-from export.rows.unassigned import find_unassigned, is_route_attribute
 from sinks.formats.arrays import DictionaryColumn, list_offsets, map_entries
 
 Names = frozenset[str] | None
@@ -29,9 +29,7 @@ class AttributeFilter:
     def without_flag(self) -> Names:
         """The attributes of events without a flag: those that any flag keeps now."""
         newest = {contract.flag_key: contract for contract in self.contracts}.values()
-        if not newest or any(contract.attributes is None for contract in newest):
-            return None
-        return frozenset(name for contract in newest for name in (*(contract.attributes or ()), *contract.named_fields))
+        return kept_without_flag(newest)
 
     @cached_property
     def narrowed(self) -> Mapping[str, Names]:
@@ -48,7 +46,8 @@ class AttributeFilter:
         if "kind" in rows.column_names:
             is_result = DictionaryColumn.encode(rows["kind"]).where("exposure".__ne__)[row]
             is_kept |= is_result & versions.zip_with(DictionaryColumn.encode(names)).where(self._is_named)
-            is_kept |= find_unassigned(rows)[row] & is_route_attribute(names)
+            events = DictionaryColumn.encode(rows["event"]).take(row)
+            is_kept |= is_result & events.zip_with(DictionaryColumn.encode(names)).where(is_own_attribute)
         if is_kept.all():
             return rows
 

@@ -160,12 +160,14 @@ def _kept_attributes(event: AuditedEvent, contract: Contract) -> dict[str, str]:
     """Return the attributes of an event that the lake stores.
 
     These are the attributes that the flag file lists, or all if it has no list. Outcomes and guardrails also keep the
-    fields that conditions name.
+    fields that conditions name, and a tool's outcome keeps its name and error.
     """
     attributes = event.attributes or {}
     if contract.attributes is None:
         return dict(attributes)
     kept_names = {*contract.attributes, *(contract.named_fields if event.kind != "exposure" else ())}
+    if (event.kind, event.event) == ("outcome", "ai_tool_call"):
+        kept_names |= {"tool", "errorType"}
     return {name: text for name, text in attributes.items() if name in kept_names}
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnknownFlag
 from contracts.text.formatting import count_of
 from contracts.times import parse_time_or_age
+from operations.doctor.attributes import check_attributes
 from operations.doctor.clocks import check_clocks
 from operations.doctor.dependence import check_independence
 from operations.doctor.exposures import check_exposures
@@ -52,6 +53,7 @@ _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[CheckResult]]]] = (
     check_clocks,
     check_refusals,
     check_fields,
+    check_attributes,
     check_event_ids,
     check_equal_outcomes,
     check_feedback,

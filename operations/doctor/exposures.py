@@ -12,7 +12,7 @@ from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract, Route
 from contracts.text.formatting import count_of
 from contracts.text.lookalikes import closest_name
 from contracts.wire.route_settings import step_models
-from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, SampleShare
+from operations.doctor.findings import CheckResult, DoctorFinding, DoctorNote, FindingDetail, SampleShare
 from operations.doctor.sample import FlagSample
 from pipeline.join.facts import FactBuilder
 from signals.unit_values.observing import filter_by_kind
@@ -50,8 +50,8 @@ def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
     if details:
         yield DoctorFinding("excluded_units", "units are left out of the comparison.", details)
     yield from _check_routes(flag, marked["route_drift"])
-    if len(exposures) >= MIN_EXPOSURES and (missing := [*_missing_attributes(contract, exposures)]):
-        yield DoctorFinding("missing_attributes", "exposures lack attributes.", missing)
+    if len(exposures) >= MIN_EXPOSURES:
+        yield from _check_attributes(flag, exposures)
 
 
 def _exposures_by_mark(contract: Contract, exposures: pa.Table) -> Mapping[str, pa.Table]:
@@ -125,11 +125,20 @@ def _describe_differences(planned: Route, report: RouteReport) -> Iterator[str]:
         yield f"{field} {reported_parts[part]} in place of {planned_parts[part]}"
 
 
-def _missing_attributes(contract: Contract, exposures: pa.Table) -> Iterator[FindingDetail]:
-    """Yield the attributes of the flag file that no exposure has."""
+def _check_attributes(flag: FlagSample, exposures: pa.Table) -> Iterator[CheckResult]:
+    """Report the listed attributes that no exposure has. The list may also keep the labels of other events."""
+    listed = flag.contract.attributes or ()
     sent_names = {name for pairs in exposures["attributes"].drop_null().to_pylist() for name, _ in pairs}
-    for name in contract.attributes or ():
-        if name not in sent_names:
-            similar_name = closest_name(name, sent_names.difference(contract.attributes or ()))
-            hint = f", but some have {similar_name}" if similar_name else ""
-            yield FindingDetail(f"no exposure has {name}{hint}")
+    without_flag = (event for topic in flag.topics.topics for event in topic.unit_events)
+    labels = {name for event in (*flag.outcomes, *flag.guardrails, *without_flag) for name in event.attributes}
+
+    missing = []
+    for name in (name for name in listed if name not in sent_names):
+        if similar_name := closest_name(name, sent_names.difference(listed)):
+            missing.append(FindingDetail(f"no exposure has {name}, but some have {similar_name}"))
+        elif name in labels:
+            yield DoctorNote(f"{name} defines no segments, since only other events than exposures have it")
+        else:
+            missing.append(FindingDetail(f"no exposure has {name}"))
+    if missing:
+        yield DoctorFinding("missing_attributes", "exposures lack attributes.", missing)

@@ -11,7 +11,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.events import TOOL_EVENT
 from contracts.fates import MARKS, Mark
+from contracts.flag_files.kept_attributes import is_own_attribute
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract
 from contracts.wire.columns import TIMESTAMP
 from pipeline.join.metrics import OUTCOME_COLUMNS, FactMetrics
@@ -154,17 +156,21 @@ def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> Dict
 
 
 def kept_attributes(
-    contract: DictionaryColumn, attributes: pa.ChunkedArray, is_result: Booleans | None = None
+    contract: DictionaryColumn, attributes: pa.ChunkedArray, results: DictionaryColumn | None = None
 ) -> pa.MapArray:
     """Filter each row's attributes to the names that its contract lists. A contract without a list keeps them all.
 
-    Outcomes and guardrails (the rows where `is_result` is true) also keep the fields that `where` conditions use.
+    Outcomes and guardrails also keep the fields that `where` conditions use, and a tool's outcome keeps its name and
+    error. `results` has the kind and the name of each row.
     """
     keys, values, row = map_entries(attributes)
     named = contract.take(row).zip_with(DictionaryColumn.encode(keys))
     keep = named.where(lambda contract, key: contract.attributes is None or key in contract.attributes)
-    if is_result is not None:
-        keep |= is_result[row] & named.where(lambda contract, key: key in contract.named_fields)
+    if results is not None and not keep.all():
+        is_result = results.where(lambda kind, _: kind != "exposure")[row]
+        keep |= is_result & named.where(lambda contract, key: key in contract.named_fields)
+        is_tool = results.where(lambda kind, event: (kind, event) == ("outcome", TOOL_EVENT))[row]
+        keep |= is_tool & named.where(lambda _, key: is_own_attribute(TOOL_EVENT, key))
     kept_keys = keys.filter(pa.array(keep))
     kept_values = values.filter(pa.array(keep))
     return pa.MapArray.from_arrays(list_offsets(row[keep], len(attributes)), kept_keys, kept_values)

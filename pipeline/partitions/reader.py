@@ -24,6 +24,7 @@ from contracts.wire.partitioners import partition_of_hashes, partitioner_of, uni
 from pipeline.join.watermark import JointWatermark
 from pipeline.partitions.suppression import SuppressionRules
 from pipeline.validate.decoder import BatchDecoder, DecodedBatch
+from pipeline.validate.dropped_attributes import DroppedAttributeLog
 from pipeline.validate.validator import extract_names
 from pipeline.write.dead_letters import DeadLetterFactory
 from pipeline.write.partition_buffer import PartitionBuffer, RefusedRecord
@@ -63,6 +64,7 @@ class PartitionOptions:
     """Called with the events that name a flag, as they are decoded."""
     on_outcomes: Callable[[DecodedBatch, Collection[tuple[str, str, str]]], None] = lambda _decoded, _odd_fields: None
     """Called with outcomes as they are decoded."""
+    dropped_attributes: DroppedAttributeLog = field(default_factory=DroppedAttributeLog)
     decode_bytes: int = 0
     """A topic's pending records are decoded once they reach this many bytes."""
 
@@ -262,6 +264,7 @@ class PartitionReader:
         decoded = self.decoder.decode(kind, topic, records, now, self.number)
         odd_fields = decoded.count_odd_fields()
         self.unsaved.odd_fields += odd_fields
+        self._options.dropped_attributes.observe(self.decoder.book, kind, decoded.events, decoded.unit_events)
         self._note_versions(topic, decoded.events)
         for refusal in decoded.refused:
             self._refuse(topic, refusal, now)

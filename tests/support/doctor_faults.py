@@ -128,6 +128,10 @@ FAULTS: dict[str, tuple[str, Fault]] = {
         "missing_attributes",
         to("exposure", lambda s: s.with_body(attributes={"plan": "enterprise", "Locale": "de-DE"})),
     ),
+    "a label is not listed": (
+        "dropped_attributes",
+        to("outcome", lambda s: s.with_body(attributes={"reason": "slow"})),
+    ),
     "a guardrail has another name": ("unfit_rules", to("guardrail", lambda s: s.with_body(guardrail="unsafeAnswer"))),
     "a judge passes with high scores": (
         "high_passes",

@@ -494,6 +494,12 @@ FIXES = {
         r"no exposure has (\w+), but some have (\w+)",
         Site.edited,
     ),
+    "a label that no list keeps": Fix(
+        "dropped_attributes",
+        planted("a label is not listed"),
+        r"omit reason .* write `(attributes: \[.*\])`",
+        lambda site, line: site.edited(r"attributes: \[.*\]", line),
+    ),
     "a typo in a field": Fix(
         "ignored_fields",
         HEALTHY.sending(to("exposure", lambda sent: sent.with_body(promptVersion=..., promptVersoin="support_v3"))),

@@ -1,0 +1,32 @@
+"""Which attributes the lake's tables and the export keep, if flag files list their `attributes`."""
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from contracts.events import TOOL_EVENT, UNASSIGNED_EVENT
+from contracts.flags import ROUTE_DIMENSIONS, Contract
+from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
+
+_OWN_ATTRIBUTES: Final = {
+    TOOL_EVENT: frozenset({"tool", "errorType"}),
+    UNASSIGNED_EVENT: frozenset({*ROUTE_DIMENSIONS.values(), "settings", "errorType"}),
+}
+"""The texts that these outcomes can carry only as attributes. They describe no user."""
+
+
+def is_own_attribute(event: str | None, name: str) -> bool:
+    """Return whether an attribute is a part of an outcome's format, so that no list drops it."""
+    return name in _OWN_ATTRIBUTES.get(event or "", ())
+
+
+def kept_without_flag(contracts: Collection[Contract]) -> frozenset[str] | None:
+    """Return the attributes of events without a flag: those that any of the flags keeps. None stands for all."""
+    if not contracts or any(contract.attributes is None for contract in contracts):
+        return None
+    listed = (name for contract in contracts for name in (*(contract.attributes or ()), *contract.named_fields))
+    return frozenset({*listed, UNASSIGNED_ATTRIBUTE})
+
+
+def line_that_keeps(contract: Contract, names: Iterable[str]) -> str:
+    """Return the line of a flag file's `experiment` that keeps these attributes too."""
+    return f"attributes: [{', '.join(dict.fromkeys([*(contract.attributes or ()), *names]))}]"
