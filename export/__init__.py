@@ -10,7 +10,7 @@ Feedback points to its request, because a request that collected feedback would 
 
 | module | job |
 |---|---|
-| `export`, `process`, `metrics` | one export; the process that repeats it; that process's metrics |
+| `export`, `process`, `metrics`, `spend` | one export; the process that repeats it; that process's metrics |
 | `specs` | the tables and their columns |
 | `index/` | what is known of the lake without reading it |
 | `hours/`, `rows/` | the tables with a file per day or hour: their inputs, the due files, and their rows |

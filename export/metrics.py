@@ -18,6 +18,9 @@ EXPORT_METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_export_problems": PrometheusMetric(
         "gauge", (), "The flags, files and rounds whose last export has failed."
     ),
+    "evidence_export_spend_today_dollars": PrometheusMetric(
+        "gauge", ("model",), "The cost in `model_calls` since 00:00 UTC, for the 20 dearest models and `(other)`."
+    ),
 }
 
 _MAX_POLL_PAUSE: Final = 10 * MINUTE  # requests to a bucket give up far earlier
@@ -35,6 +38,8 @@ def _samples(process: ExportProcess) -> Iterator[PrometheusSample]:
     if process.events_through:
         yield "evidence_export_complete_through_timestamp_seconds", [], process.events_through / SECOND
     yield "evidence_export_problems", [], len(process.problems)
+    for model, cost in process.spend.by_model(process.clock.now()).items():
+        yield "evidence_export_spend_today_dollars", [model], cost
 
 
 def _why_not_live(process: ExportProcess) -> list[str]:

@@ -18,6 +18,8 @@ from export.comparisons.comparison_files import ComparisonFiles, ComparisonTask
 from export.comparisons.tables import ComparisonLane
 from export.export import TableExport
 from export.lake_state import read_erasure
+from export.specs import MODEL_CALLS
+from export.spend import TodaysSpend
 from operations.readout_jobs.freshness import last_deletion
 from operations.readout_jobs.isolation.processes import ReadoutProcesses
 from runtime.settings import Settings
@@ -103,6 +105,7 @@ class ExportProcess:
         self._recorded_problem = ""
         self._tidied_at: Instant | None = None
         self.events_through: Instant | None = None
+        self.spend = TodaysSpend()
         self.polled_at = self._began
         self.events_progressed_at: Instant | None = None
         """When the present round of events last made progress; None between rounds."""
@@ -234,6 +237,8 @@ class ExportProcess:
         if self._export.daily.reflected and is_over and not self._export.daily.problems:
             self.events_through = self._export.daily.reflected.complete_through
         self.lanes["sweep"].wake.set()
+        if calls := self._export.destination.tables.get(MODEL_CALLS.name):
+            self.spend.update(calls, self.clock.now())
         return is_over
 
     def _sweep(self) -> bool:

@@ -137,7 +137,9 @@ PROBLEMS: Final = TableSpec(
     order=("problem", "flag_key"),
 )
 
-UNITS: Final = TableSpec("units", _texts("flag_key experiment_key state") | UNIT_COLUMNS, version=2)
+UNITS: Final = TableSpec(
+    "units", _texts("flag_key experiment_key state") | UNIT_COLUMNS | {"counts_until": TIMESTAMP}, version=2
+)
 
 UNIT_METRICS: Final = TableSpec("unit_metrics", _texts("flag_key experiment_key candidate") | VALUE_COLUMNS, version=5)
 

@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from contracts.durations import Duration, Instant
 from contracts.times import to_microseconds
+from contracts.wire.columns import TIMESTAMP
 from export.comparisons.experiments import Experiment, SeenWatermark
 from export.destination.table import write_file
 from export.specs import OVER_TIME, SEGMENTS, UNIT_METRICS, UNITS, TableSpec
@@ -92,7 +93,12 @@ class ComparisonTask:
         else:
             units = select_uncompared_units(reader, experiment, observed.phase, with_ids=True)
         listed = experiment.contract.attributes
-        unit_tables = (rows for members in units.values() for rows in unit_rows(members, listed))
+        ended_at = pa.scalar(_end_of_test(experiment, observed), TIMESTAMP)
+        unit_tables = (
+            rows.append_column("counts_until", pa.repeat(ended_at, len(rows)))
+            for members in units.values()
+            for rows in unit_rows(members, listed)
+        )
         paths = {
             UNITS.name: self._write(UNITS, digest, _with_texts(unit_tables, state=observed.phase)),
             UNIT_METRICS.name: self._write(UNIT_METRICS, digest, _read_values(population, observed, result)),
@@ -111,6 +117,23 @@ class ComparisonTask:
         complete = _with_texts(pieces, flag_key=self.experiment.flag_key, experiment_key=self.experiment.key)
         write_file(path, spec, digest, complete)
         return path
+
+
+def _end_of_test(experiment: FlagExperiment, observed: ObservedRelease) -> Instant | None:
+    """Return when the compared stage ended, or control or the last candidate stopped for good; None until then."""
+
+    def stop_of(variation: str, burst: float) -> Instant:
+        stops = experiment.stops_of(variation, burst)
+        return stops[-1].since if stops and stops[-1].until == ALL_TIME.until else ALL_TIME.until
+
+    control = experiment.contract.control or ""
+    ends_of_comparisons = (
+        min(stop_of(name, stats.calls.burst), stop_of(control, stats.calls.burst))
+        for name, stats in observed.candidates.items()
+    )
+    stage = experiment.spans_of_states([observed.phase]) or [experiment.span]
+    end = min(stage[-1].until, max(ends_of_comparisons, default=ALL_TIME.until))
+    return None if end == ALL_TIME.until else end
 
 
 def _read_values(
