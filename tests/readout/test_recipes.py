@@ -2,6 +2,7 @@
 
 import re
 import time
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -17,6 +18,7 @@ pytestmark = pytest.mark.slow
 
 PAGE = (ROOT / "docs" / "recipes.md").read_text()
 SECTIONS = dict(section.split("\n", 1) for section in PAGE.split("\n## ")[1:])
+SEARCH = SimpleNamespace(function=SimpleNamespace(name="search"))
 MEASURED = {
     name: metric(field, "mean", "sum", "decrease", event="ai_model_call", margin="200%")
     for name, field in {"calls": "modelCalls", "cost": "estimatedCost"}.items()
@@ -60,7 +62,7 @@ class Service(MemoryPublisher):
         self.attempts += 1
         if self.is_flaky and self.attempts % 2:
             raise ConnectionError
-        return reply(model, ["search"] if options and len(messages) == 1 else ())
+        return reply(model, [SEARCH] if options and len(messages) == 1 else ())
 
     def assignments(self, count):
         for self.play.now, unit, variation in self.play.units(0, 2, count):  # noqa: B020 - the clock
@@ -94,6 +96,23 @@ def test_a_better_feature_is_expanded(tmp_path, title, function, calls):
     assert result.next_step == "expand"
     assert row(result, "calls").value == row(result, "cost").value == pytest.approx(calls, abs=0.03)
     assert result.proofs[1].text.startswith("100% of candidate's calls ran its route")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("failing", "verdict"), [("refund", "worse"), ("search", "as_good")])
+def test_a_tools_failures_are_a_guardrail_even_if_the_flag_lists_its_attributes(tmp_path, failing, verdict):
+    recipe = fields("A tool's failures")
+    play = Play(tmp_path, **recipe | {"metrics": {"solved": SOLVED, **recipe["metrics"]}}, attributes=["plan"])
+    service = Service(play, "A tool's failures")
+    for number, assignment in enumerate(service.assignments(1500)):
+        with service.evidence.run(assignment) as run:
+            run.answered(reply(MODELS[assignment.variation]))
+            for tool in ("refund", "search")[: number % 3]:
+                with suppress(KeyError), run.tool(tool):
+                    if play.rng.random() < (1 if (tool, assignment.variation) == (failing, "candidate") else 0.4):
+                        raise KeyError
+    play.call(10, "later", "control")  # all windows have ended
+    assert row(play.read(), "refund_failed").verdict == verdict
 
 
 def test_the_wait_for_a_check_counts_as_latency(tmp_path, monkeypatch):
