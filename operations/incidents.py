@@ -8,13 +8,12 @@ from datetime import datetime
 
 from contracts.durations import Instant
 from contracts.errors import DamagedFile
-from operations.recent_traffic import RecentTraffic
+from operations.recent_traffic import RecentTraffic, SampleReader
 from signals.incident_status import IncidentStatus
 from signals.incidents import Incident, signals_by_id
 from signals.responses import RollbackReader, RollbackRecord
 from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
-from signals.stories.spans import IncidentTraffic
 from signals.stories.traffic import read_traffic
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests
@@ -28,9 +27,7 @@ class IncidentReader:
         self._storage = storage
         self._signals = SignalStore(storage)
         self._rollbacks = RollbackReader(storage)
-        self._checkpoints: list[tuple[int, int]] = []
-        self._traffic: dict[str, IncidentTraffic] = {}
-        """By incident: what was read at these checkpoints."""
+        self._readers: dict[str, SampleReader] = {}
 
     def read(self, now: Instant, complete_through: datetime | None = None) -> list[IncidentStatus]:
         """Return all incidents, oldest first. Their stories have only enough traffic to tell how they stand now.
@@ -41,24 +38,18 @@ class IncidentReader:
         if not incidents:
             return []
         statuses = _statuses(incidents, self._signals.reviews(), self._rollbacks.read())
+        ongoing = {status.incident.id for status in statuses if _may_relapse(status, now)}
+        self._readers = {key: reader for key, reader in self._readers.items() if key in ongoing}
         return [
-            self._with_traffic(status, now, complete_through) if _may_relapse(status, now) else status
+            self._with_traffic(status, now, complete_through) if status.incident.id in ongoing else status
             for status in statuses
         ]
 
     def _with_traffic(self, status: IncidentStatus, now: Instant, through: datetime | None) -> IncidentStatus:
         incident = status.incident
         with suppress(DamagedFile, FileNotFoundError):  # a damaged lake must not hide the incidents
-            manifests = newest_manifests(self._storage)
-            checkpoints = [(manifest.seq, manifest.committed_at) for manifest in manifests]
-            if checkpoints != self._checkpoints:
-                self._checkpoints = checkpoints
-                self._traffic.clear()
-
-            if incident.id not in self._traffic:
-                recent = RecentTraffic(self._storage, manifests, incident.flag_key, now)
-                self._traffic[incident.id] = recent.of_incident(incident, now)
-            return replace(status, traffic=self._traffic[incident.id].complete_through(through))
+            recent = RecentTraffic(self._storage, newest_manifests(self._storage), incident.flag_key, now)
+            return replace(status, traffic=recent.of_incident(incident, now, self._readers).complete_through(through))
         return status
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, takewhile
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -28,6 +28,15 @@ from unit_metrics.lake.decided_offsets import DECIDED_TABLES
 
 SAMPLE_SPAN: Final = 10 * MINUTE
 MAX_SAMPLE_ROWS: Final = 200_000
+
+
+class SampleReader(NamedTuple):
+    """A reader of an incident's traffic, and the sample for which it was made."""
+
+    reader: TrafficReader
+    partitions: Sequence[int]
+    since: Instant
+    until: Instant
 
 
 class RecentTraffic:
@@ -55,10 +64,21 @@ class RecentTraffic:
         while len(self._sampled) > 1 and self._rows_to_read() > MAX_SAMPLE_ROWS:
             self._sampled.pop()
 
-    def of_incident(self, incident: Incident, now: Instant) -> IncidentTraffic:
-        """Return the recent part of an incident's traffic."""
+    def of_incident(self, incident: Incident, now: Instant, readers: dict[str, SampleReader]) -> IncidentTraffic:
+        """Return the recent part of an incident's traffic. `readers` keeps what was read, by the incident's ID."""
         since, until = story_times(incident, now)
-        sample = TrafficReader(self._storage, incident, (max(since, self._since), until)).read(self._sampled, now)
+        since = max(since, self._since)
+        partitions = [manifest.partition for manifest in self._sampled]
+        kept = readers.get(incident.id)
+        if (
+            kept is None
+            or (kept.partitions, kept.until) != (partitions, until)
+            or not 0 <= since - kept.since <= SAMPLE_SPAN
+        ):
+            reader = TrafficReader(self._storage, incident, (since, until))
+            kept = readers[incident.id] = SampleReader(reader, partitions, since, until)
+
+        sample = kept.reader.read(self._sampled, now)
         return replace(sample, scale=sample.scale * self._partitions / max(len(self._sampled), 1))
 
     def count(self, topic: str, published_after: Instant, recent_offsets: Mapping[int, int]) -> int:

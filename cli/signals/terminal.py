@@ -74,7 +74,7 @@ def render_incident(status: IncidentStatus, where: Json | None, now: Instant) ->
         text.append(f"{time}{safe_text(event.text)}\n")
         if event.detail:
             text.append(f"{' ' * len(time)}{event.detail}\n", "dim")
-    if gap := story_words.describe_gap(status, now):
+    if gap := story_words.describe_gap(status):
         text.append(f"  {gap}\n", "dim")
     if len(incident.signals) == 1:
         return text

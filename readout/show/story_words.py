@@ -13,7 +13,7 @@ from readout.format import moment
 from signals.incident_status import IncidentStatus
 from signals.responses import BY_UNKNOWN, RollbackRecord
 from signals.stories.spans import TrafficSpan
-from signals.stories.story import RecordedAction, Story, story_times
+from signals.stories.story import RecordedAction, Story
 
 _MAX_BRIEF_EVENTS: Final = 8
 
@@ -69,7 +69,7 @@ def list_events(status: IncidentStatus) -> list[IncidentEvent]:
     return sorted([*_signal_events(story), *events], key=lambda event: event.at)
 
 
-def describe_gap(status: IncidentStatus, now: Instant) -> str | None:
+def describe_gap(status: IncidentStatus) -> str | None:
     """Say which requests the story lacks; None if it has them all."""
     traffic = status.traffic
     if traffic is None:
@@ -77,14 +77,14 @@ def describe_gap(status: IncidentStatus, now: Instant) -> str | None:
     if traffic.is_deleted:
         return "Retention has deleted the requests of that time, so it is no longer known when they stopped."
     remarks = []
-    if story_times(status.incident, now)[0] > status.incident.time:
+    if traffic.since > status.incident.time:
         remarks.append(f"Requests before {moment(to_datetime(traffic.since))} UTC are left out.")
     if traffic.scale > 1:
         remarks.append(f"The requests are estimated from {1 / traffic.scale:.0%} of the units.")
     return " ".join(remarks) or None
 
 
-def tell_briefly(status: IncidentStatus, now: Instant) -> list[str]:
+def tell_briefly(status: IncidentStatus) -> list[str]:
     """Return the lines for a notification; none if the story is only a rollback that has worked."""
     story = status.story
     stop = story.last_stop
@@ -94,7 +94,7 @@ def tell_briefly(status: IncidentStatus, now: Instant) -> list[str]:
     shown = events[-_MAX_BRIEF_EVENTS:]
     title = "What happened" if shown == events else "What happened last"
     lines = [f"{event.at:%H:%M:%S} {event.text} {event.detail}".rstrip() for event in shown]
-    return [f"{title} (UTC):", *lines, *filter(None, [describe_gap(status, now)])]
+    return [f"{title} (UTC):", *lines, *filter(None, [describe_gap(status)])]
 
 
 def count_requests(span: TrafficSpan) -> str:
@@ -139,7 +139,7 @@ def _span_events(story: Story, span: TrafficSpan) -> Iterator[IncidentEvent]:
         )
     elif span.end:
         text = f"Requests of {name} stopped at {to_datetime(span.last):%H:%M}. {_describe_other_change(story, span)}"
-        silence = "No other variation is known to have answered since. " if span.end == "silent" else ""
+        silence = "The other variations have been nearly silent too. " if span.end == "silent" else ""
         yield _event(span.last, "stop", text, f"{silence}{figures}".rstrip())
 
 
@@ -158,6 +158,8 @@ def _action_event(story: Story, action: RecordedAction) -> IncidentEvent:
         text = f"A release step by {action.by} gave {_name(story)} users."
     elif action.by == BY_RESPONDER:
         text = f"The responder rolled {_name(story)} back."
+    elif action.kind == "stop":
+        text = f"{action.by} approved a stop of the release."
     else:
         text = f"The release was stopped by {action.by}."
     return _event(action.at, "note", text)

@@ -80,7 +80,7 @@ class StoryNotifications:
     def _read(self, signal: Signal, now: Instant) -> list[str]:
         try:
             status = read_story_of_signal(self._storage, signal, now)
-            return tell_briefly(status, now) if status else []
+            return tell_briefly(status) if status else []
         except Exception as error:  # noqa: BLE001 - nothing may lose the notification
             log.warning("notifying without the story of %s: %s", signal.flag_key, error)
             return []

@@ -31,6 +31,9 @@ _MIN_EXPECTED_PAUSE: Final = 10 * SECOND
 _MAX_EXPECTED_CHANCE: Final = 1e-3
 """A pause that follows a recorded stop is expected, so it needs less evidence."""
 
+_MAX_PAUSE_OF_RETURN: Final = 30 * MINUTE
+"""Requests after a stop may be one old conversation, which has too few visits for any pause to stand out."""
+
 _RATE_REQUESTS: Final = 100  # so many requests beside a pause give the usual rate
 _LATEST_REQUESTS: Final = 20  # so many show whether a span is failing
 
@@ -136,6 +139,9 @@ def _judge_pause(traffic: IncidentTraffic, rows: slice, until: Instant, stop: In
     pause = until - rate.last
     if stop is not None and rate.is_clear_pause(pause):
         return "stopped"
+    has_returned = rows.start > 0
+    if has_returned and pause >= max(_MAX_PAUSE_OF_RETURN, _PAUSE_FACTOR * rate.longest_pause):
+        return "stopped" if traffic.count_other_answers(rate.last, until) else "silent"
     if not rate.is_significant_pause(pause):
         return None
     return "stopped" if _have_others_answered(traffic, rate, until) else "silent"

@@ -70,7 +70,7 @@ class Story:
     def is_about_traffic(self) -> bool:
         """Whether the end of the requests would end the harm. That is not so if data is missing or has changed."""
         signals = self.incident.signals
-        about_data = [signal.kind == "telemetry_missing" for signal in signals]
+        about_data = [signal.kind == "telemetry_missing" or signal.is_about_data for signal in signals]
         return bool(self.records) or not all(about_data)
 
     @cached_property
@@ -106,8 +106,7 @@ class Story:
             return None
         if span.end or not self.is_return(span):
             return span.end or "served"
-        has_open_signal = any(signal.severity == "severe" and not signal.ended for signal in self.incident.signals)
-        return "relapsed" if has_open_signal or span.is_failing else "restarted"
+        return "relapsed" if self.is_relapse(span) else "restarted"
 
     @property
     def changed_at(self) -> Instant:
@@ -119,6 +118,11 @@ class Story:
     def is_return(self, span: TrafficSpan) -> bool:
         """Return whether the variation was stopped before a span."""
         return span != self.spans[0] or any(action.at < span.first for action in self._stops)
+
+    def is_relapse(self, span: TrafficSpan) -> bool:
+        """Return whether a span is a return that fails, or that ends while a severe signal is open."""
+        has_signal = any(signal.severity == "severe" and signal.is_open(span.last) for signal in self.incident.signals)
+        return self.is_return(span) and (span.is_failing or has_signal)
 
     def is_stray(self, span: TrafficSpan) -> bool:
         return span.requests <= MAX_STRAY_REQUESTS and self.is_return(span)
@@ -163,7 +167,7 @@ class Story:
 
         stopped_at = to_datetime(span.last + MIN_PAUSE)
         returned_at = to_datetime(span.first)
-        has_returned = self.is_return(span) and self.state != "restarted" and returned_at >= record.status_at
+        has_returned = self.is_relapse(span) and returned_at >= record.status_at
         has_failed = has_returned or record.status == "still_exposed"
         if has_failed and span.end == "stopped" and record.status_at < stopped_at:
             record = replace(record, status="rolled_back", status_at=stopped_at, detail=_STOPPED_AGAIN)
@@ -183,7 +187,7 @@ class Story:
 
     def _history(self) -> Iterator[RollbackEvent]:
         for span in self.spans:
-            if self.is_stray(span) or (span == self.last_span and self.state == "restarted"):
+            if self.is_stray(span) or (self.is_return(span) and not span.end and not self.is_relapse(span)):
                 continue
             if self.is_return(span):
                 yield RollbackEvent(to_datetime(span.first), "relapse")

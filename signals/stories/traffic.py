@@ -11,6 +11,7 @@ import pyarrow as pa
 from contracts.durations import SECOND, Duration, Instant
 from contracts.errors import DamagedFile
 from contracts.flags import ALLOWED_EARLINESS, Contract
+from contracts.times import to_datetime
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
 from signals.incidents import Incident
 from signals.stories.spans import IncidentTraffic
@@ -25,13 +26,17 @@ from unit_metrics.kernel.arrays import is_set
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 
 MAX_ROWS: Final = 1_000_000
-"""No further partition is begun after so many rows. Partitions are a random sample of the units."""
+"""No further partition is begun after so many rows. Partitions are a random sample of the units.
+
+If a variation has twice as many events even so, only the newest are kept.
+"""
 
 
 def read_traffic(storage: Storage, incident: Incident, now: Instant) -> IncidentTraffic | None:
     """Return all of an incident's traffic; None if the lake is damaged."""
     with suppress(DamagedFile, FileNotFoundError):
         complete_through = HealthReader(storage).read(now).complete_through
+        complete_through = complete_through and min(complete_through, to_datetime(now))
         reader = TrafficReader(storage, incident, story_times(incident, now))
         return reader.read(newest_manifests(storage), now).complete_through(complete_through)
     return None
@@ -55,17 +60,20 @@ class TrafficReader:
             return IncidentTraffic.empty(self._since, self._until, is_deleted=is_deleted)
 
         kept, self._kept = self._kept, None  # after an error, the events would not fit the positions
-        if kept is None or kept.has_grown:
-            kept = _KeptEvents(self._incident, stored_contracts(self._storage, manifests, flag_key), self._since)
+        if kept is None:
+            versions = stored_contracts(self._storage, manifests, flag_key)
+            if not versions:
+                raise DamagedFile(f"the lake has lost the flag files of {flag_key}; run evidence verify")
+            kept = _KeptEvents(self._incident, versions, self._since)
         kept.read_new(self._storage, manifests, self._until, now)
         self._kept = kept
 
         requests = kept.requests
         rows = np.argsort(requests.start, kind="stable")
         rows = rows[requests.start[rows] <= now + ALLOWED_EARLINESS]
-        last_answer = self._since + int(np.flatnonzero(kept.other_answers).max(initial=0)) * SECOND
+        last_answer = kept.since + int(np.flatnonzero(kept.other_answers).max(initial=0)) * SECOND
         return IncidentTraffic(
-            since=self._since,
+            since=kept.since,
             until=self._until,
             through=last_answer,
             start=requests.start[rows],
@@ -85,7 +93,7 @@ class _KeptEvents:
         with_variation = (version for version in reversed(versions) if incident.variation in version.variations)
         self._contract = next(with_variation, versions[-1])
         self._variations = {incident.variation} if incident.variation else {*self._contract.candidates}
-        self._since = since
+        self.since = since
         self._rows_left = MAX_ROWS
         self._events = CallEvents.empty(self._contract)
         self.positions: dict[int, ReadPosition] = {}
@@ -93,30 +101,34 @@ class _KeptEvents:
         self.other_answers = np.zeros(1, np.int64)
         """For each second from `since` on."""
 
-    @property
-    def has_grown(self) -> bool:
-        """Whether a new read would take far fewer partitions."""
-        return len(self._events.time) > 2 * MAX_ROWS and len(self.positions) > 1
-
     def read_new(self, storage: Storage, manifests: Sequence[Manifest], until: Instant, now: Instant) -> None:
         flag_key = self._contract.flag_key
-        new_parts = []
+        parts = [self._events]
         for manifest in manifests:
-            windows = windows_to_read(manifest, flag_key, self._since)
-            event_filter = EventFilter(self._since, CALL_COLUMNS, [flag_key], windows, until)
+            windows = windows_to_read(manifest, flag_key, self.since)
+            event_filter = EventFilter(self.since, CALL_COLUMNS, [flag_key], windows, until)
             answers: list[pa.Table] = []
             select = partial(self._select, answers=answers)
             new_events = NewEvents(storage, event_filter, self.positions, select, history_rows=self._rows_left)
             for source, events in new_events.read([manifest]):
                 if source != UNIT_EVENTS_SOURCE and len(events):
                     calls = CallEvents.of(self._contract, events)
-                    new_parts.append(calls.at(calls.is_needed & (calls.time <= until)))
+                    parts.append(calls.at(calls.is_needed & (calls.time >= self.since) & (calls.time <= until)))
+                    if sum(len(part.time) for part in parts) > 2 * MAX_ROWS:
+                        parts = [self._keep_newest(CallEvents.followed_by(*parts))]
             self._rows_left = new_events.history_rows
             self._count_answers(answers, min(until, now + ALLOWED_EARLINESS))
 
-        if new_parts:
-            self._events = CallEvents.followed_by(self._events, *new_parts)
+        if parts[-1] is not self._events:
+            self._events = CallEvents.followed_by(*parts)
             self.requests = self._events.requests(needs_outcomes=False)
+
+    def _keep_newest(self, events: CallEvents) -> CallEvents:
+        """Move `since` so that about `MAX_ROWS` events remain, and return them."""
+        seconds = int(np.partition(events.time, -MAX_ROWS)[-MAX_ROWS] - self.since) // SECOND
+        self.since += seconds * SECOND
+        self.other_answers = np.append(self.other_answers[seconds:], 0)
+        return events.at(events.time >= self.since)
 
     def _select(self, source: str, events: pa.Table, answers: list[pa.Table]) -> pa.Table:
         """Return the variation's events, and add the other variations' answered exposures to a list."""
@@ -136,7 +148,9 @@ class _KeptEvents:
         offsets = np.concatenate([none, *(rows["offset"].to_numpy() for rows in answers)])
         times = times[np.unique(offsets, return_index=True)[1]]
 
-        counts = np.bincount((times[times <= until] - self._since) // SECOND, minlength=len(self.other_answers))
+        counts = np.bincount(
+            (times[(self.since <= times) & (times <= until)] - self.since) // SECOND, minlength=len(self.other_answers)
+        )
         counts[: len(self.other_answers)] += self.other_answers
         self.other_answers = counts
 

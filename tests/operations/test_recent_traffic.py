@@ -15,7 +15,7 @@ NOW = NOON + HOUR
 
 def requests_of(traffic, variation):
     [incident] = incidents_of([SIGNAL.model_copy(update={"time": NOON, "variation": variation})])
-    sample = traffic.of_incident(incident, NOW)
+    sample = traffic.of_incident(incident, NOW, {})
     return len(sample.start) * sample.scale
 
 

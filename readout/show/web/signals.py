@@ -122,7 +122,7 @@ def incident_page(  # noqa: PLR0913 - the parts of the page
         note="" if explanation else about,
         chart=chart,
         charted_at=charted_at,
-        gap=story_words.describe_gap(status, now) if has_story else "The requests have not been read yet.",
+        gap=story_words.describe_gap(status) if has_story else "The requests have not been read yet.",
         trace_url=trace_url,
         words=words,
         incident_words=incident_words,

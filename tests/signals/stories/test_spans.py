@@ -50,6 +50,12 @@ def test_a_stray_request_does_not_begin_the_relapse_that_follows_later():
     assert [(span.first // SECOND, span.requests) for span in spans] == [(0, 100), (200, 1), (900, 50)]
 
 
+@pytest.mark.parametrize(("through", "end"), [(2089, None), (2090, "stopped")])
+def test_one_conversation_after_a_stop_ends_after_half_an_hour(through, end):
+    traffic = traffic_of([*range(100), *range(200, 300, 10)], through, units=[*range(100), *[0] * 10])
+    assert ends(traffic, 100)[1:] == [(290, end, None)]
+
+
 def test_the_pauses_of_a_batch_job_end_nothing_and_the_last_is_only_a_silence():
     batches = [start + number / 10 for start in range(0, 3000, 600) for number in range(200)]
     assert ends(traffic_of(batches, 2900, others=batches)) == [(2419, "silent", None)]

@@ -16,6 +16,7 @@ from runtime.clock import Clock
 from signals.incident_status import IncidentStatus
 from signals.incidents import incidents_of
 from signals.responses import RollbackEvent, RollbackReader, RollbackRecord
+from signals.signal import UNREADABLE
 from signals.store import Acknowledgement, IssueReview
 from signals.stories import traffic as traffic_module
 from signals.stories.story import story_times
@@ -61,6 +62,12 @@ def test_after_the_signals_end_failing_requests_are_a_relapse_and_others_a_resta
     assert (incident_words.describe_status(status, NOW), status.needs_attention(NOW)) == (listed, needs_attention)
 
 
+def test_a_healthy_restart_is_no_failure_when_the_whole_flag_falls_silent():
+    status = status_of([*range(100), *range(300, 400)], rollback_at(100), failed=False, ended=200 * SECOND)
+    status = replace(status, traffic=replace(status.traffic, other_answers=status.traffic.other_answers[:400]))
+    assert (status.story.state, status.needs_attention(NOW)) == ("silent", False)
+
+
 def test_a_relapse_is_not_quiet_even_without_a_responder():
     status = status_of([*range(100), *range(580, 600)], ended=200 * SECOND)
     assert incident_words.describe_status(status, NOW) == "continues"
@@ -89,7 +96,10 @@ def test_a_stop_is_not_denied_if_the_flag_was_changed_for_another_candidate_or_a
     assert text == "Requests of control stopped at 00:01. The release step expand, by ada, was taken then."
 
 
-@pytest.mark.parametrize("fields", [{"rule": "field:solved", "severity": "warning"}, {"kind": "telemetry_missing"}])
+LOST_FIELD = {"rule": "field:solved", "evidence": SIGNAL.with_evidence(numbers={UNREADABLE: 9}).evidence}
+
+
+@pytest.mark.parametrize("fields", [LOST_FIELD, {"kind": "telemetry_missing"}])
 def test_a_signal_about_data_has_no_story_of_traffic(fields):
     assert not status_of([], **fields).story.is_about_traffic
     assert status_of([]).story.is_about_traffic
@@ -220,11 +230,17 @@ def test_a_story_is_the_same_when_it_is_read_in_parts_or_from_closed_windows_unt
 @pytest.mark.slow
 @pytest.mark.nightly
 def test_a_large_flag_is_estimated_from_some_partitions(world, monkeypatch):
-    monkeypatch.setattr(traffic_module, "MAX_ROWS", 10)
+    monkeypatch.setattr(traffic_module, "MAX_ROWS", 500)
     status = world.incident()
     [manifest] = newest_manifests(world.storage)
     manifests = [manifest.model_copy(update={"partition": number}) for number in range(4)]
     reader = TrafficReader(world.storage, status.incident, story_times(status.incident, world.time))
     sampled = replace(status, traffic=reader.read(manifests, world.time))
     assert sampled.story.spans[0].requests == 4 * status.story.spans[0].requests
-    assert story_words.describe_gap(sampled, world.time) == "The requests are estimated from 25% of the units."
+    assert story_words.describe_gap(sampled) == "The requests are estimated from 25% of the units."
+
+    monkeypatch.setattr(traffic_module, "MAX_ROWS", 10)
+    world.run(MINUTE)
+    newest = world.incident()
+    assert (len(newest.traffic.start) <= 20, newest.traffic.start[-1]) == (True, world.requests[-1])
+    assert story_words.describe_gap(newest).startswith("Requests before ")
