@@ -125,6 +125,10 @@ def test_the_code_publishes_what_the_text_says(reference: str, flag_sdks) -> Non
             assert published.exposures[-1]["settings"] == {"reasoningEffort": "high"}
             names["chat"]("our-llama", [], assignment)
             assert published.outcomes[-1]["estimatedCost"] == pytest.approx((0.2 * 100 + 0.6 * 20) / 1_000_000)
+    backfill = MemoryPublisher()
+    names["publish_past"](backfill, assignment, "gpt-4.1", 1_780_000_000)
+    assert [each["timestamp"] for each in backfill.exposures] == ["2026-05-28T20:26:40.000000Z"]
+
     assert {names["assign"](f"user_{number}").variation for number in range(20)} == {"control", "candidate"}
     api.shutdown()
     names["growthbook"].destroy()
