@@ -49,7 +49,10 @@ class StoreUnusable(Exception):
 
 
 class ReadoutStore:
-    """The files of one flag, during one readout. Its threads may share it. A pickle of it is None."""
+    """The files of one flag, during one readout. Its threads may share it.
+
+    Dask tasks get no store, because its files are local: it is unpickled as None.
+    """
 
     def __init__(self, folder: Path, free_bytes: int) -> None:
         self._folder = folder
