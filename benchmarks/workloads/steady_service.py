@@ -8,8 +8,10 @@ about one file per table, day and partition, as after the compactions of running
 import random
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from importlib.metadata import version
+from itertools import repeat
 from pathlib import Path
 from typing import Final
 from uuid import uuid4
@@ -32,6 +34,7 @@ from tests.support.commands import run
 FLAG: Final = "answer"
 PARTITIONS: Final = 12
 
+_PROCESSES: Final = 3
 _TEST: Final = 7 * DAY
 _REQUESTS_PER_CLOSE: Final = 100_000
 
@@ -51,8 +54,12 @@ class SteadyService:
         file.write_text(re.sub(r"from: '.*'", f"from: '{format_time(now - _TEST)}'", file.read_text()))
 
         partitions = murmur2_partition([f"user_{number}" for number in range(self.requests_per_day)], PARTITIONS)
-        for partition in range(PARTITIONS):
-            self._write_partition(partition, [*(partitions == partition).nonzero()[0].tolist()], now)
+        users = [(partitions == partition).nonzero()[0].tolist() for partition in range(PARTITIONS)]
+        storage = open_storage(self.settings["EVIDENCE_LAKE"])
+        open_lake(storage, lambda: uuid4().hex)
+        FlagsInUse(file.parent, ContractStore(storage), lambda: now).read()  # stores the flag file once
+        with ProcessPoolExecutor(_PROCESSES) as processes:
+            [*processes.map(self._write_partition, range(PARTITIONS), users, repeat(now))]
 
     def _write_partition(self, partition: int, users: Sequence[int], now: Instant) -> None:
         settings = Settings(lake=self.settings["EVIDENCE_LAKE"], flags=self.settings["EVIDENCE_FLAGS"])

@@ -84,7 +84,7 @@ class ParquetTable:
                 self._finish_swaps(unfinished)
                 names = self._list_folders(folders)
 
-            current = _keys_of(names)
+            current = _keys_of(names) - {key for key, (_, file) in (self._known or {}).items() if file is None}
             change = fit_change(current, new, removed)
             replaced = {(folder_of(key), is_whole_day(key)) for key in change.removed & current}
             swapped = {folder_of(key) for key in change.new if (folder_of(key), not is_whole_day(key)) in replaced}

@@ -277,6 +277,7 @@ class TableImport:
     def _exposures_query(self) -> str:
         """Return the query of the exposures. They have `modelRoute` and `failed` only if the table has such columns."""
         fields = {f"{ATTRIBUTE_PREFIX}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns)}
+        fields["fallbackUsed"] = "false"  # only a slower decoder reads exposures without it
         if "model" in self.layout.roles:
             fields["modelRoute"] = "model"
         if "failed" in self.layout.roles:

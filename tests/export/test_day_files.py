@@ -5,6 +5,8 @@ import json
 from contextlib import suppress
 
 import duckdb
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
 
@@ -255,6 +257,17 @@ def test_a_day_keeps_its_file_and_its_rows_while_a_file_of_the_lake_is_missing(e
     missing.write_bytes(content)
     exported.round()
     assert (layout(exported, 1), count(exported)) == (HOURS, 24)
+
+
+@slow
+def test_another_programs_file_with_the_name_of_an_hour_is_not_merged_away(exported):
+    exported.round()
+    file = exported.folder / f"events_once/{at(2):dt=%Y-%m-%d}/23.parquet"
+    pq.write_table(pa.table({"mine": [1]}), file)
+    exported.play.call(2.6, "late", "control")
+    exported.play.work()
+    exported.export.update_events()  # as in a process that has started earlier
+    assert file.exists()
 
 
 @slow

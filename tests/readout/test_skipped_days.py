@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from contracts.durations import DAY
+from contracts.times import to_microseconds
 from readout.decide.readout import readout
 from readout.observe.lake import observe_snapshot
 from tests.support.flag_services.splits import FLAGS
@@ -112,6 +113,25 @@ def test_the_months_in_the_state_decision_are_skipped_unless_a_variation_stopped
     play.traffic(40, 60, 300, split(later_share), gain=-0.3)
 
     assert (assert_as_with_all_days(play, monkeypatch)[1] > 30) == is_skipped
+
+
+@pytest.mark.parametrize(("day", "had_it"), [(15, False), (25, True)])
+def test_a_route_that_began_in_the_skipped_days_is_dated_by_its_calls(tmp_path, day, had_it):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 4)])
+    play.traffic(0, 20, 100)
+    for since in range(5, 20):
+        play.expose(since, f"third {since}", "third")
+    play.edit(routes={"third": {"modelRoute": "other"}})
+    for since in range(20, 60):
+        play.expose(since, f"third {since}", "third", modelRoute="other")
+        play.traffic(since, since + 1, 8)
+    play.work()
+
+    def ask(reader, experiment):
+        assert experiment.covered.until < to_microseconds(at(15))
+        return selection.had_current_route(reader, experiment, "third", to_microseconds(at(day)))
+
+    assert read_experiment(play.root, "route", ask) == had_it
 
 
 def test_a_late_correction_of_a_test_that_was_left_in_decision_counts(tmp_path, monkeypatch):

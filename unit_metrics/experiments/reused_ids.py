@@ -39,7 +39,9 @@ def has_reused_ids(flag: LakePart, skipped: TimeSpan, start: Instant, until: Ins
     Reusing IDs is a service's habit. So if these days have millions of rows, only some partitions are searched.
     """
     selection = TimeSelection([(skipped.since, until)])
-    sample, *_ = group_partitions(flag.snapshot.during(selection), ROWS_PER_PART)
+    days = flag.snapshot.during(selection)
+    with_ids = replace(days, files=[file for file in days.files if file.table not in {"facts", "refused"}])
+    sample, *_ = group_partitions(with_ids, ROWS_PER_PART)
     files = replace(flag, snapshot=sample).select(selection)
     parameters = {"since": skipped.since, "skipped_until": skipped.until, "start": start, "until": until}
     with translated_errors(flag.location), closing(files.open()) as records:

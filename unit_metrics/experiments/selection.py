@@ -112,7 +112,10 @@ def had_current_route(reader: SnapshotReader, experiment: FlagExperiment, variat
     show a replaced route. Only if they do not, all later days are read, up to a past experiment's close.
     """
     if time - DAY >= experiment.covered.since or experiment.covered.since == ALL_TIME.since:
-        return experiment.had_current_route(variation, time)
+        if experiment.had_current_route(variation, time):
+            return True
+        if time < experiment.covered.until or experiment.lacks_latest_calls:
+            return False  # otherwise the route may have begun in the skipped days after the test
 
     until = experiment.covered.until if experiment.lacks_latest_calls else ALL_TIME.until
     for span in (TimeSpan(time - DAY, time + DAY), TimeSpan(time - DAY, until)):
@@ -235,12 +238,12 @@ class _ExperimentDays:
         return has_successor and experiment.span.until <= margin.until
 
     def _shows_last_calls(self, experiment: FlagExperiment, decided_at: Instant) -> bool:
-        """Return whether each variation has stopped soon after the decision, or still runs.
+        """Return whether each variation has stopped soon after the decision, or has run in the last week.
 
         The checks of recent traffic look at the last days in which both variations ran.
         """
         traffic = experiment.traffic
-        unclear = TimeSpan(decided_at + self.margin_after // 2, self.snapshot.time_limits[1] - DAY)
+        unclear = TimeSpan(decided_at + self.margin_after // 2, self.snapshot.time_limits[1] - RECENT)
         last_calls = [traffic.last[traffic.is_variation(name)].max(initial=0) for name in self.contract.variations]
         return not any(unclear.since <= time < unclear.until for time in last_calls)
 
@@ -291,9 +294,12 @@ class _ExperimentDays:
 
     @property
     def _latest(self) -> TimeSpan:
-        """The flag's latest traffic. In the state `decision` it is still judged, so its copies must be found too."""
-        for_copies = longest_window_of(self.contract) if self._decided_at else 0
-        return TimeSpan(self.snapshot.time_limits[1] - RECENT - for_copies, ALL_TIME.until)
+        """The flag's latest traffic.
+
+        In the state `decision`, the week before a variation's last call is judged, and its copies must be found too.
+        """
+        judged = RECENT + longest_window_of(self.contract) if self._decided_at else 0
+        return TimeSpan(self.snapshot.time_limits[1] - RECENT - judged, ALL_TIME.until)
 
 
 def _live_since(contract: Contract, snapshot: LakeSnapshot) -> Instant:
