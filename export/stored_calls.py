@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from functools import cache, partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -18,7 +18,7 @@ from export.rows.request_rules import CallRecords, RequestRules, Trait, read_rul
 from operations.correcting.calls import CallContext, ListedFields, StoredCalls
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
-from sinks.formats.arrays import DictionaryColumn, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.sql_text import quote_identifier
 from sinks.storage import open_storage
@@ -73,7 +73,7 @@ def _describe_outcomes(events: pa.Table, contracts: Sequence[Contract]) -> Store
         merged_row[attempt[rows]]
     )
 
-    marks, repeated = _read_bills(calls)
+    *marks, repeated = _read_bills(calls)
     columns = [
         DictionaryColumn.encode(column) for column in (*naming.columns, *(pa.array(mark[rows]) for mark in marks))
     ]
@@ -101,35 +101,46 @@ def _read_events(lake: str, since: Instant, until: Instant) -> pa.Table:
         return connection.sql(_QUERY, params=parameters).to_arrow_table().combine_chunks()
 
 
-def _read_bills(calls: Calls) -> tuple[np.ndarray, Integers]:
-    """Return `is_bill`, `is_covered` and `is_tied` of all outcomes, and the row that each bill repeats, or -1."""
+class _Bills(NamedTuple):
+    """Columns with an element for each outcome. `CallContext` explains the first three."""
+
+    is_bill: Booleans
+    is_covered: Booleans
+    is_tied: Booleans
+    repeated: Integers
+    """The row of the outcome that a bill repeats, or `NO_CALL`."""
+
+
+def _read_bills(calls: Calls) -> _Bills:
+    count = len(calls.outcomes)
+    bills = _Bills(calls.outcomes.is_bill, np.zeros(count, bool), np.zeros(count, bool), np.full(count, NO_CALL))
     rows = np.flatnonzero(calls.attempt >= 0)
-    outcomes, attempt = calls.outcomes.at(rows), calls.attempt[rows]
-    marks = np.zeros((3, len(calls.outcomes)), bool)
-    marks[0] = calls.outcomes.is_bill
-    repeated = np.full(len(calls.outcomes), -1)
-    if not (outcomes := calls.with_requests(outcomes, attempt)).may_be_bill.any():
-        return marks, repeated
+    attempt = calls.attempt[rows]
+    outcomes = calls.with_requests(calls.outcomes.at(rows), attempt)
+    if not outcomes.may_be_bill.any():
+        return bills
 
     is_bill, call, _ = outcomes.match_bills(calls.attempts, attempt)
     is_repeat = is_bill & (call != NO_CALL)
     has_cost, has_tokens = outcomes.cost > 0, outcomes.tokens > 0
+    bills.is_bill[rows] = is_bill
+    bills.repeated[rows[is_repeat]] = rows[call[is_repeat]]
 
-    def is_repeated_by(bills: np.ndarray) -> np.ndarray:
-        return np.isin(np.arange(len(rows)), call[bills & is_repeat])
+    def is_repeated_by(chosen: Booleans) -> Booleans:
+        return np.isin(np.arange(len(rows)), call[chosen & is_repeat])
 
-    # A bill without tokens may be the call's own, and then it is added to an outcome without a cost.
-    may_be_own = is_bill & has_cost & ~is_repeat & ~has_tokens
-    has_own_bill = np.isin(attempt, attempt[may_be_own]) & (outcomes.bill_rule != BillRule.FURTHER_CALLS)
-    has_own_bill |= np.isin(attempt, attempt[is_bill & has_cost]) & ~has_tokens
-    beside_own_usage = np.isin(attempt, attempt[~is_bill & outcomes.has_usage])
+    def shares_attempt_with(chosen: Booleans) -> Booleans:
+        return np.isin(attempt, attempt[chosen])
 
-    marks[0, rows] = is_bill
-    marks[1, rows] = np.where(is_bill, beside_own_usage, is_repeated_by(has_cost) | has_own_bill)
-    marks[2, rows] = is_repeated_by(~has_tokens) & has_cost & (outcomes.bill_rule != BillRule.COPIES)
-    marks[2, rows] |= is_repeat & ~has_tokens[call] & (outcomes.bill_rule[call] != BillRule.COPIES)
-    repeated[rows[is_repeat]] = rows[call[is_repeat]]
-    return marks, repeated
+    # If either side lacks tokens, a bill that repeats nothing may still be the bill of this very call.
+    is_billed = is_repeated_by(has_cost) | (shares_attempt_with(is_bill & has_cost) & ~has_tokens)
+    is_doubted = shares_attempt_with(is_bill & has_cost & ~is_repeat & ~has_tokens)
+    is_billed |= is_doubted & (outcomes.bill_rule != BillRule.FURTHER_CALLS)
+    bills.is_covered[rows] = np.where(is_bill, shares_attempt_with(~is_bill & outcomes.has_usage), is_billed)
+
+    is_matched_by_cost = is_repeat & ~(has_tokens & has_tokens[call]) & (outcomes.bill_rule[call] != BillRule.COPIES)
+    bills.is_tied[rows] = is_matched_by_cost | is_repeated_by(is_matched_by_cost)
+    return bills
 
 
 def _make_context(

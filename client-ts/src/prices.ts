@@ -170,10 +170,12 @@ function noPrice(model: string, part: string): undefined {
 /** Returns the name that decides the price. On Bedrock, Claude's response omits the region that its route names. */
 function soldAs(model: string, { id, triedModel = "" }: Reply): string {
   const isFromBedrock = id?.startsWith("msg_bdrk_");
-  if (isFromBedrock === false || BEDROCK_ID.test(model)) return model;
+  if (isFromBedrock === false || !model.startsWith("claude")) return model;
   if (triedModel.includes(model) && BEDROCK_ID.test(triedModel.replace(/.*\//, ""))) return triedModel;
   if (isFromBedrock)
-    warnOnce(`a call of ${model} on Bedrock has the global price; for a region's price, name its profile as the route`);
+    warnOnce(
+      `a call of ${model} on Bedrock has the global price; name its profile as the route, or pass the option prices`,
+    );
   return model;
 }
 

@@ -9,8 +9,8 @@ _FREE_TOOLS: Final = frozenset(
     # The service runs these itself.
     "function_call custom_tool_call computer_call local_shell_call shell_call apply_patch_call computer memory "  # noqa: SIM905
     # These cost only their tokens.
-    "mcp_call mcp_server tool_search tool_search_call tool_search_tool_regex tool_search_tool_bm25 web_fetch "
-    "url_context "
+    "mcp_call mcp_server remote_mcp tool_search tool_search_call tool_search_tool_regex tool_search_tool_bm25 "
+    "web_fetch url_context "
     # The usage counts these.
     "web_search".split()
 )

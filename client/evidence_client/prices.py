@@ -48,7 +48,7 @@ _US_SURCHARGE: Final = 0.1
 
 _FIX: Final = "pass prices= to Evidence or cost= to answered()"
 _UNKNOWN: Final = f"a price is unknown; {_FIX}"
-_first_errors: Final[dict[type, str]] = {}
+_first_errors: Final[dict[tuple[str | None, type], str]] = {}
 
 
 class NoPrice(Exception):
@@ -104,17 +104,17 @@ def _own_price(own_prices: Prices, usage: Usage) -> float | None:
         return None if cost is None else float(cost)
     except Exception as error:
         # Messages may differ from call to call, and the first says enough.
-        message = _first_errors.setdefault(type(error), f"{type(error).__name__}: {error}")
+        message = _first_errors.setdefault((usage.model, type(error)), f"{type(error).__name__}: {error}")
         raise NoPrice(f"the function passed as prices= has raised {message}") from error
 
 
 def _sold_as(model: str, route: str | None, response_id: object) -> str:
     """Return the name that decides the price. On Bedrock, Claude's response omits the region that its route names."""
-    if not str(response_id).startswith("msg_bdrk_") or _BEDROCK_ID.match(model):
+    if not str(response_id).startswith("msg_bdrk_") or not model.startswith("claude"):
         return model
     if route and model in route and _BEDROCK_ID.match(route.rpartition("/")[2]):
         return route
-    warn_once(f"a call of {model} on Bedrock has the global price; for a region's price, name its profile as the route")
+    warn_once(f"a call of {model} on Bedrock has the global price; name its profile as the route, or {_FIX}")
     return model
 
 

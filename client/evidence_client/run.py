@@ -81,10 +81,10 @@ class Run:
         self._undecided_flags = take_undecided_flags() if self._has_flag else frozenset()
         self._unit_id = unit_id
         self._model = model
-        self._prompt_version = prompt_version
         self._attributes = attributes
         self._evidence = evidence
         self._optional = evidence._optional  # noqa: SLF001 - internal
+        self._given_prompt_version = prompt_version
         self._given_trace = trace_id
         self._hedged = hedged
         self._allow_empty = allow_empty
@@ -119,6 +119,10 @@ class Run:
     @property
     def _assignments(self) -> AssignmentList:
         return [self.assignment, *self._other_assignments]
+
+    @cached_property
+    def _prompt_version(self) -> str | None:
+        return events.optional_id(self._given_prompt_version, "promptVersion", self._optional)
 
     @cached_property
     def _caller(self) -> Caller:

@@ -1,5 +1,6 @@
 """Which attributes the lake's tables and the export keep, if flag files list their `attributes`."""
 
+import json
 from collections.abc import Collection, Iterable
 from typing import Final
 
@@ -29,4 +30,5 @@ def kept_without_flag(contracts: Collection[Contract]) -> frozenset[str] | None:
 
 def line_that_keeps(contract: Contract, names: Iterable[str]) -> str:
     """Return the line of a flag file's `experiment` that keeps these attributes too."""
-    return f"attributes: [{', '.join(dict.fromkeys([*(contract.attributes or ()), *names]))}]"
+    listed = dict.fromkeys([*(contract.attributes or ()), *names])
+    return f"attributes: [{', '.join(name if name.isidentifier() else json.dumps(name) for name in listed)}]"

@@ -50,10 +50,12 @@ x-usage: &usage
   <<: *ending
   inputTokens: prompt_tokens
   cachedInputTokens: metadata.usage_object.prompt_tokens_details.cached_tokens
+  cacheWriteTokens: metadata.usage_object.cache_creation_input_tokens
   outputTokens: completion_tokens
+  reasoningTokens: metadata.usage_object.completion_tokens_details.reasoning_tokens
 x-cost: &cost {<<: *usage, estimatedCost: response_cost}
 x-free: &free {estimatedCost: 0, freeCall: true, modelCalls: 1}
-x-cache-hit: &cache_hit {<<: *free, modelCalls: 0, inputTokens: 0, cachedInputTokens: 0, outputTokens: 0}
+x-cache-hit: &cache_hit {<<: *free, modelCalls: 0, inputTokens: 0, cachedInputTokens: 0, cacheWriteTokens: 0, outputTokens: 0, reasoningTokens: 0}
 x-error: &error [error_information.error_class, error_information.error_code]
 x-unassigned: &unassigned
   metadata.requester_metadata.flagKey: null

@@ -31,7 +31,7 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "done": "an earlier run has done this",
     "unchanged": "has nothing to change",
     "billed": "keeps its gateway's bill",
-    "no_usage": "has neither tokens nor a cost, like an abandoned or failed call",
+    "no_usage": "has neither output tokens nor a cost, like an abandoned or failed call",
     "unpriced": "a call keeps its cost",
     "undivided": "its total is not divided among its calls; correct it without --model",
     "unread": "not in the lake yet; run this again after the workers' next checkpoint",

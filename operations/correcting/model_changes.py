@@ -18,7 +18,15 @@ from contracts.metrics.request_fields import COST_FIELD, FREE_FIELD
 from contracts.wire.markers import CALLS_FIELD, UNREADABLE_PREFIX
 from contracts.wire.spellings import find_number, other_spellings
 from operations.correcting.calls import CallContext, ListedFields
-from operations.correcting.prices import CannotPrice, count_tokens, former_cost, is_same_cost, new_cost, rounded
+from operations.correcting.prices import (
+    CannotPrice,
+    count_tokens,
+    former_cost,
+    is_same_cost,
+    new_cost,
+    rounded,
+    shows_answer,
+)
 from sinks.correction_ledger import NumberChange
 
 RemarkCode = Literal["billed", "no_usage", "unpriced", "undivided"]
@@ -139,8 +147,8 @@ def _reprice_list(
 def _price_call(call: _Fields, stored: float | None, change: NumberChange, report: Report) -> float | None:
     """Return the new cost of a call; None if it keeps its cost, or stays without one."""
     tokens = count_tokens(call, change.rates)
-    if tokens is None:
-        report(Remark("no_usage") if stored is None else Remark("unpriced", "it has a cost, but no tokens"))
+    if tokens is None or not (stored or shows_answer(tokens, change.rates)):
+        report(Remark("unpriced", "it has a cost, but no tokens") if stored else Remark("no_usage"))
         return None
     try:
         price = new_cost(tokens, change.rates)

@@ -49,6 +49,11 @@ def count_tokens(call: Mapping[str, Any], rates: Rates) -> dict[str, float] | No
     return tokens | {"input": inputs - sum(tokens.values()), "output": outputs or 0}
 
 
+def shows_answer(tokens: Mapping[str, float], rates: Rates) -> bool:
+    """Return whether a model has answered. Gateways also count the input of a call that the provider has refused."""
+    return bool(tokens["output"]) if dict(rates).get("output") else any(tokens.values())
+
+
 def new_cost(tokens: Mapping[str, float], rates: Rates) -> float:
     """Return the cost at the rates of `--price`. Raises CannotPrice."""
     if min(tokens.values()) < 0:

@@ -52,9 +52,10 @@ def find_dropped(book: ContractBook, kind: Kind, events: pa.RecordBatch) -> set[
 def describe_dropped(book: ContractBook, flag_key: str, names: Sequence[str]) -> str:
     """Name the dropped attributes of one flag, or of none, and the line that keeps them."""
     contract = book.flags[flag_key or min(book.flags)]
-    whose = f"events of {flag_key}" if flag_key else "events without a flag, since no flag file lists that"
-    fix = f"to keep that, write `{line_that_keeps(contract, names)}` in the experiment of {contract.flag_key}"
-    return safe_text(f"the tables omit {', '.join(names)} from the attributes of {whose}; {fix}")
+    events = f"events of {flag_key}" if flag_key else "events without a flag"
+    fix = f"write `{line_that_keeps(contract, names)}` in the experiment of {contract.flag_key}"
+    kept = "it" if len(names) == 1 else "them"
+    return safe_text(f"the tables omit {', '.join(names)} from the attributes of {events}; to keep {kept}, {fix}")
 
 
 class DroppedAttributeLog:

@@ -25,7 +25,7 @@ from sinks.storage import open_storage
 from tests.support.commands import run_here, running
 from tests.support.exported_tables import Exported, forget, old_marker
 from tests.support.ports import free_port
-from tests.support.readout.releases import Play
+from tests.support.readout.releases import Play, at
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -381,3 +381,17 @@ def test_the_disk_limit_of_readouts_does_not_stop_a_sweep(tmp_path, monkeypatch)
         until(lambda: process.problems or exported.export.daily.reflected, 60)
         assert process.problems == []
     assert exported.ask("SELECT count(*) FROM requests") == [(8,)]
+
+
+@pytest.mark.nightly
+def test_prometheus_gets_todays_spend(tmp_path, monkeypatch):
+    play = Play(tmp_path / "lake")
+    for day, unit in ((1.2, "yesterday"), (2.2, "ada"), (2.3, "bob")):
+        play.expose(day, unit, "control", eventId=unit, modelRoute="gpt-4o")
+        fields = {"event": "ai_model_call", "eventId": f"{unit}.call", "unitId": unit, "estimatedCost": 450}
+        fields |= {"flagKey": "route", "variation": "control", "timestamp": at(day).isoformat()}
+        play.lab.publish("outcomes", json.dumps(fields).encode())
+    play.work()
+    with process_of(Exported(play, tmp_path / "out"), monkeypatch) as process:
+        spend = ("evidence_export_spend_today_dollars", ["gpt-4o"], 900)
+        until(lambda: spend in monitor_of(process).samples())
