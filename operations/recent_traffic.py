@@ -13,8 +13,7 @@ from contracts.durations import HOUR, MINUTE, Instant
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents
 from signals.incidents import Incident
 from signals.stories.spans import IncidentTraffic
-from signals.stories.story import story_times
-from signals.stories.traffic import TrafficReader, windows_to_read
+from signals.stories.traffic import TrafficReader, story_times, windows_to_read
 from sinks.committing.archives import read_closes_backwards, table_files
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
@@ -66,7 +65,7 @@ class RecentTraffic:
 
     def of_incident(self, incident: Incident, now: Instant, readers: dict[str, SampleReader]) -> IncidentTraffic:
         """Return the recent part of an incident's traffic. `readers` keeps what was read, by the incident's ID."""
-        since, until = story_times(incident, now)
+        since, until = story_times(incident, self._sampled, now)
         since = max(since, self._since)
         partitions = [manifest.partition for manifest in self._sampled]
         kept = readers.get(incident.id)

@@ -31,8 +31,7 @@ from runtime.clock import Clock
 from runtime.settings import Settings
 from signals.incident_status import IncidentStatus
 from signals.stories.spans import IncidentTraffic
-from signals.stories.story import story_times
-from signals.stories.traffic import TrafficReader
+from signals.stories.traffic import TrafficReader, story_times
 from sinks.committing.lineage import newest_manifests
 from sinks.folders import Folder
 from sinks.health_reader import HealthReader
@@ -163,7 +162,8 @@ class SiteContent:
         incident = status.incident
         if not status.story.is_about_traffic:
             return status
-        times = story_times(incident, Clock().now())
+        catalog = await self.current_catalog()
+        times = story_times(incident, catalog.manifests or (), Clock().now())
         key = ("traffic", incident.id, times)
         if key not in self._details:
             reader = TrafficReader(self._storage, incident, times)
@@ -174,7 +174,7 @@ class SiteContent:
             await asyncio.wait([entry.refresh(self._threads["live"])], timeout=_RETRY_S)
         if entry.value is None:
             return None
-        return replace(status, steps=(await self.current_catalog()).steps(incident.flag_key), traffic=entry.value)
+        return replace(status, steps=catalog.steps(incident.flag_key), traffic=entry.value)
 
     def _read_traffic(self, reader: TrafficReader) -> IncidentTraffic:
         catalog = self.catalog.result()

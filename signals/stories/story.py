@@ -7,19 +7,13 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from contracts.durations import DAY, MINUTE, Instant
+from contracts.durations import Instant
 from contracts.releases.step_log import newest_records
 from contracts.releases.steps import BY_PLAN, BY_RESPONDER, Step
 from contracts.times import MAX_TIME, to_datetime, to_microseconds
-from signals.incidents import INCIDENT_GAP, Incident
+from signals.incidents import Incident
 from signals.responses import AFTER_RETURN, BY_UNKNOWN, MAX_STRAY_REQUESTS, RollbackEvent, RollbackRecord
 from signals.stories.spans import MIN_PAUSE, PROPAGATION_TIME, IncidentTraffic, TrafficSpan, find_spans
-
-_LEAD_TIME: Final = 15 * MINUTE
-"""A story begins this long before the first signal, to know the variation's usual traffic."""
-
-MAX_LENGTH: Final = DAY
-"""Of a longer incident, only the last requests are read."""
 
 _RETURNED: Final = f"The variation gets requests again. {AFTER_RETURN}."
 _STOPPED_AGAIN: Final = "The variation had requests after its rollback. They have stopped."
@@ -40,13 +34,6 @@ class RecordedAction(NamedTuple):
     kind: Literal["rollback", "stop", "stage"]
     """A `rollback` has changed the flag. A `stop` was only approved, or found the flag changed already."""
     by: str
-
-
-def story_times(incident: Incident, now: Instant) -> tuple[Instant, Instant]:
-    """Return from when until when an incident's requests matter. The end is open while a signal is."""
-    until = MAX_TIME if incident.ended is None else incident.ended + INCIDENT_GAP
-    last_day = (min(until, now) - MAX_LENGTH) // INCIDENT_GAP * INCIDENT_GAP  # moves rarely, so readers can be kept
-    return max(incident.time - _LEAD_TIME, last_day), until
 
 
 @dataclass(frozen=True)

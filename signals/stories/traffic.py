@@ -8,14 +8,13 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import SECOND, Duration, Instant
+from contracts.durations import DAY, MINUTE, SECOND, Duration, Instant
 from contracts.errors import DamagedFile
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from contracts.times import to_datetime
+from contracts.times import MAX_TIME, to_datetime
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
-from signals.incidents import Incident
+from signals.incidents import INCIDENT_GAP, Incident
 from signals.stories.spans import IncidentTraffic
-from signals.stories.story import story_times
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Horizon, Manifest
@@ -25,6 +24,12 @@ from sinks.storage import Storage
 from unit_metrics.kernel.arrays import is_set
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 
+_LEAD_TIME: Final = 15 * MINUTE
+"""A story begins this long before the first signal, to know the variation's usual traffic."""
+
+_MAX_LENGTH: Final = DAY
+"""Of a longer incident, only the last requests are read."""
+
 MAX_ROWS: Final = 1_000_000
 """No further partition is begun after so many rows. Partitions are a random sample of the units.
 
@@ -32,13 +37,23 @@ If a variation has twice as many events even so, only the newest are kept.
 """
 
 
+def story_times(incident: Incident, manifests: Sequence[Manifest], now: Instant) -> tuple[Instant, Instant]:
+    """Return from when until when an incident's requests matter. The end is open while a signal is."""
+    until = MAX_TIME if incident.ended is None else incident.ended + INCIDENT_GAP
+    latest_times = (segment.flags.get(incident.flag_key, 0) for manifest in manifests for segment in manifest.segments)
+    newest = min(max(latest_times, default=0) or now, now, until)
+    last_day = (newest - _MAX_LENGTH) // INCIDENT_GAP * INCIDENT_GAP  # it moves rarely, so that readers can be kept
+    return max(incident.time - _LEAD_TIME, last_day), until
+
+
 def read_traffic(storage: Storage, incident: Incident, now: Instant) -> IncidentTraffic | None:
     """Return all of an incident's traffic; None if the lake is damaged."""
     with suppress(DamagedFile, FileNotFoundError):
         complete_through = HealthReader(storage).read(now).complete_through
         complete_through = complete_through and min(complete_through, to_datetime(now))
-        reader = TrafficReader(storage, incident, story_times(incident, now))
-        return reader.read(newest_manifests(storage), now).complete_through(complete_through)
+        manifests = newest_manifests(storage)
+        reader = TrafficReader(storage, incident, story_times(incident, manifests, now))
+        return reader.read(manifests, now).complete_through(complete_through)
     return None
 
 

@@ -19,8 +19,7 @@ from signals.responses import RollbackEvent, RollbackReader, RollbackRecord
 from signals.signal import UNREADABLE
 from signals.store import Acknowledgement, IssueReview
 from signals.stories import traffic as traffic_module
-from signals.stories.story import story_times
-from signals.stories.traffic import TrafficReader
+from signals.stories.traffic import TrafficReader, story_times
 from sinks.committing.lineage import newest_manifests
 from tests.support.http_requests import get
 from tests.support.incident_deployment import IncidentDeployment
@@ -204,7 +203,7 @@ def test_a_restart_without_apply_repeats_no_notification_and_changes_no_story(wo
 @pytest.mark.nightly
 def test_a_story_is_the_same_when_it_is_read_in_parts_or_from_closed_windows_until_retention_deletes_it(world):
     incident = world.listed().incident
-    reader = TrafficReader(world.storage, incident, story_times(incident, world.time))
+    reader = TrafficReader(world.storage, incident, story_times(incident, (), world.time))
     for change in (world.undo, world.stop_by_hand, world.stop_by_hand):
         world.run(70 * SECOND)
         in_parts = reader.read(newest_manifests(world.storage), world.time)
@@ -234,7 +233,7 @@ def test_a_large_flag_is_estimated_from_some_partitions(world, monkeypatch):
     status = world.incident()
     [manifest] = newest_manifests(world.storage)
     manifests = [manifest.model_copy(update={"partition": number}) for number in range(4)]
-    reader = TrafficReader(world.storage, status.incident, story_times(status.incident, world.time))
+    reader = TrafficReader(world.storage, status.incident, story_times(status.incident, manifests, world.time))
     sampled = replace(status, traffic=reader.read(manifests, world.time))
     assert sampled.story.spans[0].requests == 4 * status.story.spans[0].requests
     assert story_words.describe_gap(sampled) == "The requests are estimated from 25% of the units."
