@@ -13,6 +13,7 @@ from runtime.background_job import BackgroundJob
 from runtime.clock import Clock
 from signals.evaluation.data_changes import DataChangeEvaluator
 from signals.failures import Failures
+from signals.signal import SignalScope
 from sinks.storage import Storage
 
 _TASK: Final = "look for changed data"
@@ -57,17 +58,18 @@ class ChangeWatch:
     def lost_names(self) -> Iterator[tuple[tuple[str, str, str], str]]:
         """Yield the flag key, event and field of each name that is lost now, with its form, for the alert."""
         evaluator = self._evaluator
-        suspects = self._types.suspects()
+        suspects = self._types.suspects(self._clock.now())
         for flag_key, changes in evaluator.current.items() if evaluator else ():
             for change in changes:
-                if change.is_lost_name and (flag_key, change.rule) not in {scope[:2] for scope in suspects}:
+                if change.is_lost_name and SignalScope(flag_key, change.rule, None, None) not in suspects:
                     yield (flag_key, change.source.title, change.field), "absent" if change.field else "replaced"
 
     def _evaluate(self) -> None:
         cpu_at_start = time.thread_time_ns()
         evaluator = self._evaluator = self._evaluator or DataChangeEvaluator(self._storage, self._publisher.store)
         try:
-            self._publisher.publish(evaluator.evaluate(self._contracts, self._clock.now(), self._types.suspects()))
+            now = self._clock.now()
+            self._publisher.publish(evaluator.evaluate(self._contracts, now, self._types.suspects(now)))
         finally:
             rest = round((time.thread_time_ns() - cpu_at_start) / 1_000 / _CPU_SHARE)
             self._job.due_at = self._clock.mono() + max(self._interval, min(rest, _MAX_PAUSE))

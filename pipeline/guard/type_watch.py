@@ -100,10 +100,14 @@ class TypeWatch:
             for events in filter(len, (decoded.events, decoded.unit_events)):
                 _add_events(field, streaks, events, decoded.odd_fields)
 
-    def suspects(self) -> set[SignalScope]:
-        """Return the scopes in which a warning of this watch may follow. Any thread may call it."""
-        fields = self._streaks.copy().items()
-        return {field.scope for field, streaks in fields if any(streak.times for streak in _active(streaks).values())}
+    def suspects(self, now: Instant) -> set[SignalScope]:
+        """Return the scopes with unreadable values, for which this watch warns or soon may. Any thread may call it."""
+        return {
+            field.scope
+            for field, streaks in self._streaks.copy().items()
+            for streak in _active(streaks).values()
+            if streak.is_lasting or (streak.times and streak.times[-1] + HOUR > now)
+        }
 
     def unreadable_fields(self) -> Iterator[tuple[_Field, str]]:
         """Yield each field that is unreadable now, with its new form."""

@@ -46,7 +46,7 @@ def review(
     for rule, change in current.items():
         if not any(signal.rule == rule and signal.is_open(change.noticed_at - 1) for signal in known):
             signal = warn_of(contract, change)
-            yield signal.model_copy(update={"ended": newest_event}) if change.is_over else signal
+            yield signal.model_copy(update={"ended": max(newest_event, signal.time)}) if change.is_over else signal
 
 
 def warn_of(contract: Contract, change: DataChange) -> Signal:

@@ -111,7 +111,7 @@ class DataChangeEvaluator:
             answers = self._read_answers(flag.watch.flag_key) if changes else ()
             unanswered = (each for each in changes if not is_confirmed(each.rule, each.answered_since, answers))
             current = find_current(unanswered, sample, now)
-            return current.values(), [*review(flag.contract, current, known, sample.newest)]
+            return current.values(), [*review(flag.contract, current, known, min(sample.newest, now))]
 
         current, signals = review_changes(flag.changes)
         if signals and current:  # only the text of a signal needs exact times

@@ -137,3 +137,8 @@ def test_the_warning_ends_a_day_after_the_last_event_or_with_its_metric(service)
     assert service.send(["a"] * 5, step=DAY).open_signals()
     service.watch.set_contracts(ContractBook())
     assert not service.open_signals()
+
+
+@pytest.mark.parametrize(("texts", "later", "is_suspect"), [(1, HOUR - 1, True), (1, HOUR, False), (5, HOUR, True)])
+def test_a_single_text_postpones_the_warning_of_a_lost_field_for_an_hour(service, texts, later, is_suspect):
+    assert bool(service.send(["a"] * texts).watch.suspects(service.now + later)) == is_suspect
