@@ -1,6 +1,6 @@
 """Times the commands and pages that a user waits for, on a young and on an old lake of the same service.
 
-python -m benchmarks.speed.small_service [--requests 300 30000] [--days 21 365] [--keep FOLDER] [--only TITLE ...]
+python -m benchmarks.speed.small_service [--requests 300 30000] [--days 21 365] [--partitions 12] [--only TITLE ...]
 """
 
 import argparse
@@ -29,14 +29,14 @@ _COMMANDS: Final = {
     "signals": ["signals"],
     "readout": ["readout", FLAG],
     "plan": ["plan", FLAG],
-    "unit": ["unit", "user_3"],
+    "unit": ["unit", "user_5"],
     "backtest": ["backtest", FLAG],
     "query of a week": ["query", _LAST_WEEK],
     "query of the test": ["query", f"SELECT count(*) FROM comparison_{FLAG}"],  # noqa: S608 - our own name
     "first export": ["export", "tables", "--to", "TABLES"],
     "export again": ["export", "tables", "--to", "TABLES"],
 }
-_PAGES: Final = (f"/{FLAG}", "/", "/?unit=user_3", "/pipeline/", "/signals/", "/dead-letters/")
+_PAGES: Final = (f"/{FLAG}", "/", "/?unit=user_5", "/pipeline/", "/signals/", "/dead-letters/")
 _TIMEOUT_S: Final = 900
 
 Figures = Iterator[tuple[str, float, str]]
@@ -50,6 +50,7 @@ def main() -> None:
     )
     parser.add_argument("--requests", type=int, nargs="+", default=[300, 30_000], help="per day")
     parser.add_argument("--days", type=int, nargs="+", default=[21, 365])
+    parser.add_argument("--partitions", type=int, default=PARTITIONS, help=f"how many of the {PARTITIONS} to write")
     parser.add_argument("--keep", type=Path, help="a folder that keeps the lakes for the next run")
     parser.add_argument("--only", nargs="+", choices=[*_COMMANDS, "pages"], default=[*_COMMANDS, "pages"])
     options = parser.parse_args()
@@ -62,7 +63,7 @@ def main() -> None:
                 home = (options.keep or Path(scratch)).absolute() / f"{requests}-requests-{days}-days"
                 settings = kafka | {"EVIDENCE_FLAGS": str(home / "flags"), "EVIDENCE_LAKE": str(home / "lake")}
                 if not home.exists():
-                    SteadyService(settings, requests, days).write_lake(Clock().now())
+                    SteadyService(settings, requests, days, options.partitions).write_lake(Clock().now())
                 run_evidence(settings, "topics", "create", "--partitions", str(PARTITIONS))  # they stay empty
 
                 print(f"{requests:,} requests a day, for {days} days", flush=True)

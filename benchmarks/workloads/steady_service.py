@@ -47,6 +47,8 @@ class SteadyService:
     """They name the folder of flag files and the lake."""
     requests_per_day: int
     days: int
+    partitions: int = PARTITIONS
+    """How many partitions are written. The users of the others are left out."""
 
     def write_lake(self, now: Instant) -> None:
         run(self.settings, "init", FLAG, "--control", "model-a", "--candidate", "model-b").check_returncode()
@@ -59,7 +61,7 @@ class SteadyService:
         open_lake(storage, lambda: uuid4().hex)
         FlagsInUse(file.parent, ContractStore(storage), lambda: now).read()  # stores the flag file once
         with ProcessPoolExecutor(_PROCESSES) as processes:
-            [*processes.map(self._write_partition, range(PARTITIONS), users, repeat(now))]
+            [*processes.map(self._write_partition, range(self.partitions), users, repeat(now))]
 
     def _write_partition(self, partition: int, users: Sequence[int], now: Instant) -> None:
         settings = Settings(lake=self.settings["EVIDENCE_LAKE"], flags=self.settings["EVIDENCE_FLAGS"])
