@@ -9,6 +9,7 @@ from typing import Annotated, Final
 import msgspec
 import typer
 from rich import box
+from rich.cells import cell_len, set_cell_size
 from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
@@ -28,6 +29,7 @@ from runtime.settings import load
 
 _FIXED_COLUMNS_WIDTH: Final = 48  # the width of a timeline without its details column
 _MIN_DETAILS_WIDTH: Final = 30
+_DATE_WIDTH: Final = len("31 Dec")
 _STYLES: Final = {"joined": "green", "by unit": "green", "open": "cyan", "unjoined": "yellow", "refused": "red"}
 _BRACKET_CONTINUATIONS: Final = str.maketrans("┌└", "│ ")
 """Continues the brackets that mark fact windows when the details wrap onto further lines."""
@@ -114,28 +116,36 @@ def _traces(flag: UnitUnderFlag, trace_url: str | None) -> Iterator[Text]:
         )
 
 
-def _timeline(flag: UnitUnderFlag) -> Table:
+def _timeline(flag: UnitUnderFlag) -> Text:
+    """Return the records in aligned columns. A `Table` would take a second for the 1,000 lines of a user's year."""
+    rows = [("", "time (UTC)", "", "record", "fate", "", "bold"), *_timeline_rows(flag)]
+    widths = [max(cell_len(row[column]) for row in rows) for column in range(6)]
+
+    text = Text(no_wrap=True, overflow="ellipsis")
+    for position, (number, *others, style) in enumerate(rows):
+        time, brackets, kind, fate, details = map(set_cell_size, others, widths[1:], strict=True)
+        line = Text(style=style).append(f"{number:>{widths[0]}}  ", "dim")
+        line.append(time[:_DATE_WIDTH], "bold").append(f"{time[_DATE_WIDTH:]}  {brackets}  {kind}  ")
+        text.append(line.append(fate, _STYLES.get(fate.rstrip(), "")).append(f"  {details.rstrip()}\n"))
+        if not position:
+            text.append("─" * (sum(widths) + 2 * (len(widths) - 1)) + "\n")
+    text.rstrip()
+    return text
+
+
+def _timeline_rows(flag: UnitUnderFlag) -> Iterator[tuple[str, str, str, str, str, str, str]]:
+    """Yield the six cells and the style of each line. Long details continue on further lines."""
     width = max(output_width() - _FIXED_COLUMNS_WIDTH, _MIN_DETAILS_WIDTH)
-    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), pad_edge=False, show_edge=False)
-    table.add_column("", justify="right", style="dim", no_wrap=True)
-    for name in ("time (UTC)", "", "record", "fate", ""):
-        table.add_column(name, no_wrap=True)
     day = ""
     for line in timeline(flag):
         date = f"{line.time.day:>2} {line.time:%b}"
-        time = Text.assemble((date if date != day else " " * len(date), "bold"), f" {line.time:%H:%M:%S}")
+        time = f"{date if date != day else '':{_DATE_WIDTH}} {line.time:%H:%M:%S}"
         day = date
-        details = textwrap.wrap(safe_text(line.details), width)
-        table.add_row(
-            str(line.number or ""),
-            time,
-            "\n".join([line.brackets, *[line.brackets.translate(_BRACKET_CONTINUATIONS)] * (len(details) - 1)]),
-            line.kind,
-            Text(line.fate, _STYLES.get(line.fate, "")),
-            Text("\n".join(details)),
-            style="" if line.number else "dim",
-        )
-    return table
+        details, *further = textwrap.wrap(safe_text(line.details), width) or [""]
+        style = "" if line.number else "dim"
+        yield str(line.number or ""), time, line.brackets, line.kind, line.fate, details, style
+        for continued in further:
+            yield "", "", line.brackets.translate(_BRACKET_CONTINUATIONS), "", "", continued, style
 
 
 def _metrics(flag: UnitUnderFlag) -> Table:
