@@ -135,6 +135,7 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 	$(BIN)/python -m benchmarks.speed.readout_size 300-users 30000-users
 	$(BIN)/python -m benchmarks.speed.repeated_readouts
 	$(BIN)/python -m benchmarks.speed.repeated_readouts returning-users --export
+	$(BIN)/python -m benchmarks.speed.small_service
 	$(BIN)/python -m benchmarks.speed.flag_age --weeks 2 13 --minutes 2
 	$(BIN)/python -m benchmarks.speed.many_flags
 	$(BIN)/python -m benchmarks.speed.planned_flags
@@ -154,6 +155,7 @@ bench-small: venv ## check in a few minutes that the main benchmarks still run; 
 	$(BIN)/python -m benchmarks.speed.bad_deploy --records 5000
 	$(BIN)/python -m benchmarks.speed.readout_size 300-users
 	$(BIN)/python -m benchmarks.speed.repeated_readouts returning-users --scale 0.02 --rounds 1
+	$(BIN)/python -m benchmarks.speed.small_service --requests 50 --days 8
 	$(BIN)/python -m benchmarks.speed.flag_age --weeks 2 --users 200 --minutes 0.6
 
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
