@@ -35,6 +35,7 @@ except ModuleNotFoundError:  # the environment of `make venv` has the packages w
 HERE = Path(__file__).parent
 EVIDENCE = Path(sys.executable).with_name("evidence")
 CALLS_PER_SECOND = 6
+ANSWER_S = 0.1  # workers would take a latency under 50 ms for one in seconds, and warn
 HEALTHY_S = 3
 LONGEST_S = 300
 
@@ -93,7 +94,7 @@ def main(fault: str, *, hurry: bool) -> None:
     with tempfile.TemporaryDirectory() as home, embedded_broker() as broker, ExitStack() as stack:
         flagd_file = Path(shutil.copy(HERE / "flagd.json", home))
         start_pipeline(stack, broker, flagd_file, hurry=hurry)
-        model_url = stack.enter_context(model_server(faults))
+        model_url = stack.enter_context(model_server(faults, ANSWER_S))
         evidence = Evidence(KafkaPublisher({"bootstrap.servers": broker}))
         stack.callback(evidence.close)
         connect_flags(evidence, flagd_file)

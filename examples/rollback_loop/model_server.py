@@ -3,6 +3,7 @@
 import json
 import random
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -74,6 +75,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._wait_until_caller_leaves()
             return
 
+        time.sleep(self.server.delay_s)
         api = {"completions": chat, "responses": responses, "messages": messages}[self.path.rpartition("/")[2]]
         whole, events = api(DATED["gpt-4o" if fault == "swap" else request["model"]])
         if not request.get("stream"):
@@ -107,10 +109,10 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def model_server(faults: dict[str, str]) -> Iterator[str]:
+def model_server(faults: dict[str, str], delay_s: float = 0) -> Iterator[str]:
     """Serve until the block ends, and yield the URL. `faults` has one of `FAULTS` by model, and may change."""
     with ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server:
-        server.faults = faults
+        server.faults, server.delay_s = faults, delay_s
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
             yield f"http://127.0.0.1:{server.server_port}"
