@@ -19,6 +19,9 @@ from signals.signal import Signal
 
 def next_actions(signal: Signal, status: IncidentStatus, plan: PlannedFlag | None) -> dict[str, str]:
     """Return what to do, by title: how to stop the harm, or after a stop how to restart."""
+    if signal.is_about_data:  # no variation is at fault
+        return {"What to do": signal.action.immediate or "fix the service that sends these events"}
+
     story = status.story
     rollback = status.rollback
     restart = {"To restart": how_to_restart(signal.flag_key, has_plan=plan is not None)}

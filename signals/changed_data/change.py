@@ -36,8 +36,9 @@ class DataChange:
     new_name: str | None = None
 
     usual: float = 0
+    """The share of the earlier events that have a lost field."""
     changed: float = 0
-    """The median before the change and during it. For a lost field, the share of the events that have it."""
+    """That share during the change, or else the median of the changed values."""
     factor: float = 1
     """The change of unit that comes closest, such as 100 for cents."""
     has_flag: bool = True

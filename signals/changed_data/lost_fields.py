@@ -6,6 +6,9 @@ one of these must hold too:
 - 98% of the events had it.
 - A new name takes its place.
 - 75% had it, and now 100 events in a row lack it.
+
+An attribute that had only excluded values is a *mark*, such as `staff: true`. If 75% had it, the service was not yet
+open to other users, and their arrival is no loss.
 """
 
 import math
@@ -48,16 +51,24 @@ class _FieldUse(NamedTuple):
     time: Integers
     variation: DictionaryColumn
     has_field: Booleans
+    is_excluded: Booleans
+    """Whether the field has a value that the flag file excludes."""
     names: DictionaryColumn
 
     def at(self, is_kept: Booleans) -> _FieldUse:
         rows = np.flatnonzero(is_kept)
-        return _FieldUse(self.time[rows], self.variation.take(rows), self.has_field[rows], self.names.take(rows))
+        return _FieldUse(
+            self.time[rows],
+            self.variation.take(rows),
+            self.has_field[rows],
+            self.is_excluded[rows],
+            self.names.take(rows),
+        )
 
-    def find_new_names(self) -> dict[str, Booleans]:
-        """Return the names that the first events lack, each with the events that have it in place of the field."""
+    def find_new_names(self, usual: _FieldUse | None = None) -> dict[str, Booleans]:
+        """Return the names that the first `usual` events lack, each with the events that have it but not the field."""
         lacking_codes = np.unique(self.names.codes[~self.has_field])
-        first_codes = np.unique(self.names.codes[:MIN_PAST_EVENTS])
+        first_codes = np.unique((usual or self).names.codes[:MIN_PAST_EVENTS])
         in_lacking, in_first = (
             {name for code in codes.tolist() for name in self.names.values[code]}
             for codes in (lacking_codes, first_codes)
@@ -123,10 +134,12 @@ def _read_use(watch: DataWatch, field: WatchedField, events: SampledEvents) -> _
     first, *others = map(events.field_names, columns)
     names = first.zip_with(*others).map_to_values(frozenset.union)
 
-    use = _FieldUse(events.time, events.texts("variation"), _have(names, field.name), names)
+    use = _FieldUse(events.time, events.texts("variation"), _have(names, field.name), events.are_excluded(field), names)
     if field.use == "attribute" and (excluded := watch.excluded_values.get(field.name)) and None not in excluded:
-        # The flag file has repaired a rename if it excludes the same values under the new name.
-        for name, is_used in use.find_new_names().items():
+        # The flag file has repaired a rename if it excludes the same values under the new name. That name may be
+        # among the first events, once the rename is as old as the sample.
+        is_usual = use.has_field & ~use.is_excluded & (np.arange(len(use.time)) < MIN_PAST_EVENTS)
+        for name, is_used in use.find_new_names(use.at(is_usual) if is_usual.any() else None).items():
             if {*excluded} <= {*watch.excluded_values.get(name, ())}:
                 use = use._replace(has_field=use.has_field | is_used)
     return use
@@ -140,16 +153,17 @@ def _find_alarm(use: _FieldUse) -> _Alarm | None:
     """Return the first loss of the field. A window of events is compared with the seven days before it."""
     if use.has_field.all():
         return None
-    hits = running_total(use.has_field)
+    hits, unexcluded_hits = running_total(use.has_field), running_total(use.has_field & ~use.is_excluded)
     new_hits = [running_total(is_used) for is_used in use.find_new_names().values()]
     starts = np.arange(MIN_PAST_EVENTS, len(use.time))
     oldest = np.minimum(np.searchsorted(use.time, use.time[starts] - PAST), starts - MIN_PAST_EVENTS)
     past_shares = (hits[starts] - hits[oldest]) / (starts - oldest)
+    was_open = (past_shares < _MOST) | (unexcluded_hits[starts] > unexcluded_hits[oldest])
 
     alarms = []
     for length in _LENGTHS:
         shares = (hits[MIN_PAST_EVENTS + length :] - hits[MIN_PAST_EVENTS:-length]) / length
-        fallen = np.flatnonzero(shares < _MAX_KEPT_SHARE * past_shares[: len(shares)])
+        fallen = np.flatnonzero((shares < _MAX_KEPT_SHARE * past_shares[: len(shares)]) & was_open[: len(shares)])
         start, first, share, past_share = starts[fallen], oldest[fallen], shares[fallen], past_shares[fallen]
         usual = past_share * (start - first) / (start - first + 1)  # below 1, so that an absence has a chance
 

@@ -29,6 +29,7 @@ from sinks.formats.arrays import (
     as_entry_lists,
     equals_neighbour,
     is_run_start,
+    map_lookup,
     to_microseconds,
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, is_set, number_hashes
@@ -54,6 +55,7 @@ NO_FLAG: Final = ""
 
 _SEPARATOR: Final = "\0"
 _OUTPUT_TOKEN_WEIGHT: Final = 4  # an output token costs about four input tokens
+_MAX_TOKENS: Final = 1e37  # so that their weighted sum fits a float32
 _RANK_BITS: Final = 24
 
 
@@ -97,6 +99,10 @@ class SampledEvents:
         """Return a metric's field; NaN where it is absent."""
         return self.numbers(_column_of(field))
 
+    def are_excluded(self, field: WatchedField) -> Booleans:
+        """Return which events have a value of the field that the flag file excludes."""
+        return self.numbers(_column_of(field)) if field.use == "attribute" else np.zeros(len(self), bool)
+
     def at(self, rows: Booleans | Integers) -> SampledEvents:
         if rows.dtype == bool:
             return self if rows.all() else self.at(np.flatnonzero(rows))
@@ -125,7 +131,7 @@ class EventSample:
             rows = np.flatnonzero(is_of_source)
             if len(rows):
                 kept = rows if keeps_all else rows[_choose(batch.groups[rows], batch.time[rows], batch.unit[rows])]
-                tables[source] = batch.describe(kept, [field for field in watch.fields if field.source == source])
+                tables[source] = batch.describe(kept, watch, source)
         return cls(tables)
 
     @classmethod
@@ -203,7 +209,7 @@ class _Batch:
         for source in (UNREAD_OUTCOMES, UNREAD_GUARDRAILS):
             yield source, self._has_name(source.kind, _services_names(self.labels)) & ~is_read
 
-    def describe(self, rows: Integers, fields: Iterable[WatchedField]) -> pa.Table:
+    def describe(self, rows: Integers, watch: DataWatch, source: EventSource) -> pa.Table:
         """Return the columns of a sample for some events of one source."""
         stored = self.events.rows
         heavy = [name for name in ("values", "attributes", "model_route", "checksum") if name in stored.column_names]
@@ -228,8 +234,9 @@ class _Batch:
             columns["values"] = _join_names(events.rows["values"])
         elif "model_route" in heavy:
             columns["model"] = DictionaryColumn.encode(events.rows["model_route"]).map_to_strings()
-        for field in fields:
-            columns |= _describe_field(events, field)
+        for field in watch.fields:
+            if field.source == source:
+                columns |= _describe_field(events, field, watch)
         return pa.table(columns)
 
     def _has_name(self, kind: Kind, names: Iterable[str]) -> Booleans:
@@ -244,16 +251,19 @@ def _services_names(labels: DictionaryColumn) -> set[str]:
 
 
 def _column_of(field: WatchedField) -> str:
-    return f"value of {field.name}"
+    return f"{field.use} {field.name}"
 
 
-def _describe_field(events: NamedEvents, field: WatchedField) -> dict[str, pa.Array | np.ndarray]:
+def _describe_field(events: NamedEvents, field: WatchedField, watch: DataWatch) -> dict[str, pa.Array | np.ndarray]:
     """Return the columns that the tests of a field need."""
     columns: dict[str, pa.Array | np.ndarray] = {}
     if field.use != "value":
         columns["attributes"] = _join_names(events.rows["attributes"])
     if field.use == "value":
         columns[_column_of(field)] = events.numbers(field.name)
+    if field.use == "attribute":
+        values = DictionaryColumn.encode(map_lookup(events.rows["attributes"], field.name))
+        columns[_column_of(field)] = values.where(watch.excluded_values.get(field.name, ()).__contains__)
     return columns | (_describe_calls(events) if field.source.kind == "outcome" else {})
 
 
@@ -262,11 +272,12 @@ def _describe_calls(events: NamedEvents) -> dict[str, np.ndarray]:
     cost = events.numbers(COST_FIELD)
     given, generated = map(events.numbers, TOKEN_FIELDS)
     has_called = events.numbers("modelCalls") != 0
+    tokens_in, tokens_out = (np.nan_to_num(count).clip(0, _MAX_TOKENS) for count in (given, generated))
     has_no_tokens = np.isnan(given) & np.isnan(generated)
     return {
         "is_answer": has_called & ~(np.isnan(events.numbers("refused")) & np.isnan(generated)),
         "is_paid": has_called & (cost != 0) & np.where(has_no_tokens, cost > 0, generated > 0),
-        "tokens": (np.nan_to_num(given) + _OUTPUT_TOKEN_WEIGHT * np.nan_to_num(generated)).astype(np.float32),
+        "tokens": (tokens_in + _OUTPUT_TOKEN_WEIGHT * tokens_out).astype(np.float32),
     }
 
 

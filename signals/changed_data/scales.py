@@ -119,7 +119,7 @@ def _read_sizes(field: WatchedField, measure: Measure, sample: EventSample, *, o
     one_group = np.zeros(len(events), np.int64)
     models = _find_models(events, sample) if measure == "cost" else DictionaryColumn(one_group, [None])
     groups = events.texts("variation").zip_with(models, DictionaryColumn(one_group + (tokens > 0), [False, True]))
-    return _Sizes(events.time, value, np.log(value / np.maximum(tokens, 1)), groups)
+    return _Sizes(events.time, value, np.log(value) - np.log(np.maximum(tokens, 1), dtype=float), groups)
 
 
 def _find_models(events: SampledEvents, sample: EventSample) -> DictionaryColumn:
@@ -243,7 +243,6 @@ def _describe(field: WatchedField, measure: Measure, sizes: _Sizes, run: Changed
     during = sizes.at(span.contains(sizes.time))
     changed = during.at(step.are_changed(during))
     distance = float(np.median(changed.size - step.usual_of(changed)))
-    median = float(np.median(changed.value))
 
     factors = _TIME_FACTORS if measure == "duration" else _FACTORS
     factor = 1_000 if measure == "latency" else min(factors, key=lambda each: abs(math.log(each) - abs(distance)))
@@ -254,8 +253,7 @@ def _describe(field: WatchedField, measure: Measure, sizes: _Sizes, run: Changed
         noticed_at=step.time,
         is_over=run.is_over,
         events=len(changed.time),
-        usual=median / math.exp(distance),
-        changed=median,
+        changed=float(np.quantile(changed.value, 0.5, method="lower")),  # the mean of two huge values would overflow
         factor=factor if step.distance > 0 else 1 / factor,
         is_mixed=len(changed.time) < _MIN_CHANGED_SHARE * len(during.time),
     )

@@ -11,7 +11,7 @@ from signals.changed_data.change import DataChange
 from signals.changed_data.sample import EventSample
 from signals.changed_data.watch import EXPOSURES, DataWatch
 from signals.changed_data.wording import summarise_change
-from signals.signal import UNREADABLE, Evidence, Signal, SignalScope, signal_id
+from signals.signal import UNREADABLE, Action, Evidence, Signal, SignalScope, signal_id
 from unit_metrics.kernel.spans import TimeSpan
 
 MIN_DURATION: Final = 2 * MINUTE
@@ -52,7 +52,9 @@ def review(
 def warn_of(contract: Contract, change: DataChange) -> Signal:
     summary = summarise_change(DataWatch.of(contract), change)
     span = TimeSpan(min(change.span.since, change.noticed_at), change.noticed_at + 1)
-    return data_warning(contract, change.rule, summary, span, {"events": change.events, UNREADABLE: 0})
+    warning = data_warning(contract, change.rule, summary, span, {"events": change.events, UNREADABLE: 0})
+    advice = f"look at the deploys of that time; if the change is real, run evidence signals ack {warning.id[:8]}"
+    return warning.model_copy(update={"action": Action(immediate=f"{advice} --why REASON")})
 
 
 def data_warning(contract: Contract, rule: str, summary: str, span: TimeSpan, numbers: Mapping[str, float]) -> Signal:

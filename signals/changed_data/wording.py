@@ -93,10 +93,13 @@ def _select_scaled(watch: DataWatch, change: DataChange) -> Iterator[str]:
     yield from _option("flag", watch.flag_key if change.has_flag else "")
     for variation in change.variations:
         yield from _option("variation", variation)
+    selects_others = change.is_mixed
     for condition in change.source.where:
         if len(condition.texts) == 1 and not (condition.is_negated or condition.has_null or condition.numbers):
             yield from _option("attribute", f"{condition.field}={condition.texts[0]}")
-    if change.is_mixed:
+        else:  # no option says this, and the outcomes that fail it were never looked at
+            selects_others = True
+    if selects_others:
         yield from ("--attribute", "WHICH_EVENTS")
 
     since, until = change.span

@@ -1,5 +1,6 @@
 """Each deploy that changes events is found once, with its repair, and no healthy service is held."""
 
+from dataclasses import replace
 from itertools import pairwise
 
 import numpy as np
@@ -9,8 +10,10 @@ import pytest
 from benchmarks.error_rates.changed_data import WATCH, play, search
 from benchmarks.workloads.deploys import DEPLOY, END, FAULTS, HABITS, MONDAY, Events
 from contracts.durations import DAY, HOUR, MINUTE
+from contracts.metrics.conditions import Condition
 from signals.changed_data.sample import EventSample
 from signals.changed_data.search import find_changes
+from signals.changed_data.watch import EXPOSURES, WatchedField
 from signals.changed_data.wording import describe_change, describe_repair
 
 pytestmark = pytest.mark.slow
@@ -172,3 +175,71 @@ def test_a_sample_depends_on_no_order_or_division_of_its_events():
     )
     assert merged.to_pylist() == whole.to_pylist()
     assert len(whole) == 6 * 6 * 2
+
+
+def changes_in(events, watch=WATCH):
+    return find_changes(watch, EventSample.merge([EventSample.of(watch, events)]))
+
+
+def events_with(**fields):
+    unit = np.arange(len(next(iter(fields.values()))))
+    return Events(MONDAY + unit * 10 * MINUTE, unit, {name: np.array(own, float) for name, own in fields.items()})
+
+
+def exposures_with(attributes):
+    table = events_with(any=np.ones(len(attributes))).as_table("answered").drop_columns("attributes")
+    return table.append_column("attributes", pa.array(attributes, pa.map_(pa.string(), pa.string())))
+
+
+@pytest.mark.parametrize("later", [{}, {"country": "de"}])
+@pytest.mark.parametrize(("earlier", "is_found"), [({"staff": "true"}, False), ({"staff": "false"}, True)])
+def test_a_launch_after_a_time_with_only_staff_loses_no_attribute(earlier, later, is_found):
+    assert bool(changes_in(exposures_with([earlier] * 100 + [later] * 300))) == is_found
+
+
+@pytest.mark.parametrize("earlier_events", [25, 29, 100])
+def test_a_further_exclusion_repairs_a_rename_of_any_age(earlier_events):
+    exposures = exposures_with([{"plan": "free"}] * earlier_events + [{"tier": "free"}] * 300)
+    repaired = replace(WATCH, excluded_values=WATCH.excluded_values | {"tier": ("enterprise",)})
+    assert (len(changes_in(exposures)), changes_in(exposures, repaired)) == (1, [])
+
+
+def test_a_gap_before_the_new_name_is_one_change():
+    exposures = exposures_with([{"plan": "free"}] * 100 + [{}] * 100 + [{"tier": "free"}] * 100)
+    tier = WatchedField(EXPOSURES, "tier", "attribute")
+    excluded_values = WATCH.excluded_values | {"tier": ("enterprise",)}
+    watch = replace(WATCH, readers=WATCH.readers | {tier: ()}, excluded_values=excluded_values)
+    assert [(change.field, change.is_over) for change in changes_in(exposures, watch)] == [("plan", True)]
+
+
+def test_another_excluded_mark_hides_no_rename():
+    earlier, later = (
+        [{name: "true"}, {"bot": "true"}, {"bot": "true"}, {"bot": "true"}, {}] for name in ("staff", "own")
+    )
+    watch = replace(WATCH, excluded_values=WATCH.excluded_values | {"bot": ("true",)})
+    [change] = changes_in(exposures_with(earlier * 40 + later * 60), watch)
+    assert change.new_name == "own"
+
+
+@pytest.mark.parametrize(
+    ("wanted", "option"),
+    [("web", "shop=web"), (["web", "app"], "WHICH_EVENTS"), ({"not": "till"}, "WHICH_EVENTS"), (True, "WHICH_EVENTS")],
+)
+def test_a_repair_scales_no_outcomes_that_fail_the_condition(wanted, option):
+    [change] = changes_in(events_with(amount=[10] * 60 + [1_000] * 40).as_table("purchase"))
+    source = replace(change.source, where=(Condition.of("shop", wanted),))
+    repair = describe_repair(WATCH, replace(change, watched=change.watched._replace(source=source)))
+    assert f"--attribute {option} " in repair
+    assert "--attribute" not in describe_repair(WATCH, change)
+
+
+@pytest.mark.parametrize(("earlier", "later"), [(20, 5e-324), (20, 1.7e308), (1e-200, 1e200), (1e200, 1e-200)])
+def test_any_two_sizes_are_a_change(earlier, later):
+    [change] = changes_in(events_with(amount=[earlier] * 60 + [later] * 40).as_table("purchase"))
+    assert change.changed == later
+    assert "amount in purchase is about" in describe_change(change)
+
+
+def test_a_cost_per_token_may_be_as_small_as_it_likes():
+    calls = events_with(estimatedCost=[5e-324] * 100, outputTokens=[1e308] * 100)
+    assert changes_in(calls.as_table("ai_model_call")) == []

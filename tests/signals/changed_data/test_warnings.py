@@ -6,9 +6,12 @@ import pytest
 
 from cli.signals.questions import confirm_change
 from contracts.times import to_microseconds
+from readout.show.incident_words import next_actions
 from readout.show.web.backtest import page
 from signals.backtest import backtest, read_history, with_usual_past
 from signals.evaluation.data_changes import DataChangeEvaluator
+from signals.incident_status import IncidentStatus
+from signals.incidents import Incident
 from signals.rules.kinds import detectors_of
 from signals.signal import SignalScope
 from signals.store import Acknowledgement, SignalStore
@@ -115,3 +118,11 @@ def test_a_backtest_sees_a_change_with_the_past_before_its_start(tmp_path, since
     report = backtest(detectors, with_usual_past(play.root, detectors, history))
     assert [warning["rule"] for warning in report["changed_data"]] == rules
     assert ("is_solved comes instead" in page(report)) == bool(rules)
+
+
+def test_a_warning_says_how_to_acknowledge_it_and_not_how_to_stop(worker):
+    worker.send(1, 1.2, cost=100).look()
+    [warning] = worker.signals
+    [(title, action)] = next_actions(warning, IncidentStatus(Incident(warning.id, [warning])), plan=None).items()
+    assert title == "What to do"
+    assert action.endswith(f"run evidence signals ack {warning.id[:8]} --why REASON")
