@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from contracts.events import HEARTBEAT_EVENT
 from contracts.flag_files.kept_attributes import is_own_attribute, kept_without_flag, line_that_keeps
 from contracts.flags import ContractBook
 from contracts.text.one_line import safe_text
@@ -38,7 +39,8 @@ def find_dropped(book: ContractBook, kind: Kind, events: pa.RecordBatch) -> set[
     without_flag = kept_without_flag(book.flags.values())
 
     def is_kept(flag_key: str | None, event: str, name: str) -> bool:
-        if name == UNASSIGNED_ATTRIBUTE or (kind == "outcome" and is_own_attribute(event, name)):
+        is_own = event == HEARTBEAT_EVENT or is_own_attribute(event, name)  # only the responder reads heartbeats
+        if name == UNASSIGNED_ATTRIBUTE or (kind == "outcome" and is_own):
             return True
         if (contract := book.flags.get(flag_key or "")) is None:
             return without_flag is None or name in without_flag

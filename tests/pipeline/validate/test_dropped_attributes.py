@@ -47,6 +47,7 @@ def test_a_flags_own_list_decides_for_its_events(caplog):
     [
         (["attributes: [plan]", "owner: us"], "ai_unassigned_request", {"feature": "a"}, {}),
         (["attributes: [plan]", "attributes: [feature]"], "ai_unassigned_request", {"feature": "a"}, {}),
+        (["attributes: [plan]"], "ai_heartbeat", {"modelRoute": "a", "promptVersion": "b", "settings": "{}"}, {}),
         (["attributes: [plan]"], "ai_tool_call", {"tool": "a", "evidence.unassigned": "true"}, {}),
         (["attributes: [plan]"], "ai_tool_call", {"tool": "a", "errorType": "b"}, OF_ROUTE),
     ],
