@@ -9,11 +9,12 @@ from typing import Any, Final, assert_never
 
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.durations import Duration, Instant
+from contracts.events import ListedCall
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
 from contracts.times import parse_time
-from contracts.wire.markers import CORRECTED_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.wire.markers import CALLS_FIELD, CORRECTED_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.wire.route_settings import read_settings, step_models
 from contracts.wire.spellings import find_number
 from operations.audit.events import AuditedEvent
@@ -93,6 +94,15 @@ def is_rewritten_record(value: str, row: TableRow) -> bool:
     numbers = {name: number for name, number in fields.items() if isinstance(number, float)}
     has_same_names = all(fields.get(name) == row[column] for name, column in names.items())
     return is_same_time and has_same_names and numbers.items() <= dict(row["values"] or {}).items()
+
+
+def has_unknown_call_key(value: bytes) -> bool:
+    """Return whether a record's listed calls have an unknown key. Workers up to 0.17.0 have ignored such a list."""
+    known = {field.alias for field in ListedCall.model_fields.values()}
+    try:
+        return any(call.keys() - known for call in json.loads(strip_registry_framing(value) or value)[CALLS_FIELD])
+    except ValueError, KeyError:
+        return False
 
 
 def fact_row(

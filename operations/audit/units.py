@@ -24,7 +24,14 @@ from operations.audit.join import (
 )
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import AuditReport
-from operations.audit.rows import TableRow, are_equal_metrics, fact_key, is_rewritten_record, position
+from operations.audit.rows import (
+    TableRow,
+    are_equal_metrics,
+    fact_key,
+    has_unknown_call_key,
+    is_rewritten_record,
+    position,
+)
 from operations.audit.scope import AuditScope
 from operations.audit.scratch import ScratchTables
 from sinks.committing.manifest import Close, Horizon, Manifest
@@ -184,6 +191,7 @@ def compare_units(
                 report.count("facts", "units left out")
                 continue
 
+            _drop_ignored_lists(unit_rows)
             joined, still_open = join(
                 past.arrivals(unit_rows.pop("records"), stored_versions),
                 closes,
@@ -257,6 +265,15 @@ def _stored_versions(unit_rows: Mapping[str, Any]) -> dict[tuple[str, int], str]
         for table in ("events", "unjoined", "segments")
         for row in unit_rows[table]
     }
+
+
+def _drop_ignored_lists(unit_rows: Mapping[str, Any]) -> None:
+    """Remove the listed calls from each record of a unit whose list an earlier worker has rightly ignored."""
+    with_list = {(event.topic, event.offset): event for event in unit_rows["records"] if event.listed_calls}
+    for row in chain(unit_rows["events"], unit_rows["unjoined"]) if with_list else ():
+        event = with_list.get(position(row))
+        if event and row["listed_calls"] is None and has_unknown_call_key(event.value):
+            event.listed_calls = None
 
 
 def _as_outside_window(unjoined: RowList) -> PackedRows:

@@ -339,6 +339,25 @@ def test_a_lost_event_is_found_without_kafka_too(lab: Lab) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("key", "is_clean"), [("provider", True), ("model", False)])
+def test_only_a_list_of_calls_with_an_unknown_key_may_be_missing(key, is_clean):
+    """Workers up to 0.17.0 have ignored such a list."""
+    lab = Lab()
+    open_lake(lab.storage, lambda: "lake")
+    writer = lab.writer()
+    calls = {"evidence.calls": [{"inputTokens": 1, key: "acme"}]}
+    lab.publish("exposures", exposure("u1", 0))
+    lab.publish("outcomes", outcome("u1", 2, **calls), outcome("nobody", 2, **calls))
+    lab.read_all(writer)
+    lab.checkpoint(writer, close=True, everything=True)
+    assert audited(lab).clean
+
+    for table in ("events", "unjoined"):
+        rewrite(lab, table, lambda rows: [row | {"listed_calls": None} for row in rows])
+    assert wrong(audited(lab)) == ({} if is_clean else {"events": {"different": 1}, "unjoined": {"different": 1}})
+
+
+@pytest.mark.slow
 def test_a_lake_written_by_a_stricter_decoder_passes_the_audit(monkeypatch: pytest.MonkeyPatch) -> None:
     """That decoder refused some records that are accepted today. A missing valid record must still be reported."""
     odd = [outcome("u1", 2, cost=None), outcome("u1", 2, status="done"), b"\xef\xbb\xbf" + outcome("u1", 2)]
