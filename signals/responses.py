@@ -55,7 +55,7 @@ class RollbackRecord(msgspec.Struct, frozen=True, kw_only=True):
     last_request: datetime | None = None
     """When the stopped variation's last request began; null if that is unknown."""
     history: tuple[RollbackEvent, ...] = ()
-    """In the lake: the writes that have changed the flag. In a story: each stop and relapse, oldest first."""
+    """In the lake: the writes to the flag, by `unknown` if unanswered. In a story: each stop and relapse, in order."""
 
     def has_stopped(self, signal: Signal) -> bool:
         """Return whether the rollback was verified after a signal about its variation was raised."""

@@ -149,6 +149,8 @@ def _describe_other_change(story: Story, span: TrafficSpan) -> str:
             return f"The release step {kind}, by {by}, was taken then."
         case RollbackRecord(variation=variation):
             return f"The flag was changed then, to roll back {variation or 'all candidates'}."
+        case None if story.has_unanswered_write_near(span):
+            return "The responder tried to change the flag then, and got no clear answer."
         case None:
             return "The responder did not change the flag then."
 

@@ -284,10 +284,9 @@ class RollbackLoop:
         self.failed_at.pop(rollback.flag_key, None)
         self._reports.show(RollbackUpdate(request.signal, "changed", f"{change}."))
         now = clock()
-        # If the flag needed no change, an earlier write without an answer has reached it, or someone else has.
-        written_at = rollback.unconfirmed_at if isinstance(change, NoChange) else now
-        writes = (*rollback.writes, written_at) if written_at else rollback.writes
-        return replace(rollback, writes=writes, unconfirmed_at=0).after_write(str(change), now)
+        if not isinstance(change, NoChange):  # else an earlier write without an answer has changed it, or a person has
+            rollback = replace(rollback, writes=(*rollback.writes, now), unconfirmed_at=0)
+        return rollback.after_write(str(change), now)
 
     def _after_error(self, rollback: Rollback, error: EvidenceError, now: Instant) -> Rollback:
         """Retry after an outage, and after a refusal: some services answer 400 or 401 while their database fails."""

@@ -211,6 +211,8 @@ class RollbackReports:
             RollbackEvent(to_datetime(time), "stop", BY_RESPONDER if number else by)
             for number, time in enumerate(rollback.writes)
         ]
+        if rollback.unconfirmed_at:
+            writes.append(RollbackEvent(to_datetime(rollback.unconfirmed_at), "stop", BY_UNKNOWN))
         record = RollbackRecord(
             signal_id=signal.id,
             variation=signal.variation,

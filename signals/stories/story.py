@@ -63,7 +63,7 @@ class Story:
     @cached_property
     def actions(self) -> list[RecordedAction]:
         """The recorded actions from the first signal until the incident is over, oldest first."""
-        writes = {event for record in self.records for event in record.history}
+        writes = (write for write in self._writes if write.by != BY_UNKNOWN)
         rollbacks = [
             RecordedAction(to_microseconds(write.at), "rollback", write.by or BY_RESPONDER) for write in writes
         ]
@@ -74,9 +74,7 @@ class Story:
         """The span in which the incident began, and all later spans."""
         if self.traffic is None:
             return []
-        verified = (record.status_at for record in self.records if record.status == "rolled_back")
-        stops = [action.at for action in self._stops]
-        spans = find_spans(self.traffic, stops, max(map(to_microseconds, verified), default=0))
+        spans = find_spans(self.traffic, [action.at for action in self._stops], self._verified_at)
         earlier = sum(span.first <= self.incident.time for span in spans)
         return spans[max(earlier - 1, 0) :]
 
@@ -103,8 +101,9 @@ class Story:
         return max(times, default=0)
 
     def is_return(self, span: TrafficSpan) -> bool:
-        """Return whether the variation was stopped before a span."""
-        return span != self.spans[0] or any(action.at < span.first for action in self._stops)
+        """Return whether the variation was stopped before a span. The traffic may begin after that stop."""
+        is_after_stop = any(action.at < span.first for action in self._stops) or 0 < self._verified_at < span.first
+        return span != self.spans[0] or is_after_stop
 
     def is_relapse(self, span: TrafficSpan) -> bool:
         """Return whether a span is a return that fails, or that ends while a severe signal is open."""
@@ -125,8 +124,12 @@ class Story:
         changes: list[tuple[Instant, Step | RollbackRecord]] = [(step.settled_us, step) for step in steps]
         for record in self.flag_records.values():
             changes += [(to_microseconds(write.at), record) for write in record.history]
-        near = (change for time, change in changes if -MIN_PAUSE <= span.last - time <= PROPAGATION_TIME)
+        near = (change for time, change in changes if _is_near_end(span, time))
         return next((change for change in near if change.signal_id not in own_ids), None)
+
+    def has_unanswered_write_near(self, span: TrafficSpan) -> bool:
+        """Return whether the responder has tried to change the flag as a span ended. A person may have been faster."""
+        return any(write.by == BY_UNKNOWN and _is_near_end(span, to_microseconds(write.at)) for write in self._writes)
 
     @property
     def last_stop(self) -> RollbackEvent | None:
@@ -169,6 +172,16 @@ class Story:
         return replace(record, changed_at=stop.at, by=stop.by, last_request=to_datetime(self.spans[-1].last))
 
     @property
+    def _writes(self) -> set[RollbackEvent]:
+        return {write for record in self.records for write in record.history}
+
+    @cached_property
+    def _verified_at(self) -> Instant:
+        """When a responder has last verified a stop; 0 if none has."""
+        verified = (record.status_at for record in self.records if record.status == "rolled_back")
+        return max(map(to_microseconds, verified), default=0)
+
+    @property
     def _stops(self) -> list[RecordedAction]:
         return [action for action in self.actions if action.kind != "stage"]
 
@@ -196,6 +209,10 @@ class Story:
                 yield RecordedAction(step.approved_us, "stop", step.by)
             elif step.stage and step.is_taken:
                 yield RecordedAction(step.since_us, "stage", step.by)
+
+
+def _is_near_end(span: TrafficSpan, time: Instant) -> bool:
+    return -MIN_PAUSE <= span.last - time <= PROPAGATION_TIME
 
 
 def _stop_event(span: TrafficSpan, action: RecordedAction | None) -> RollbackEvent:

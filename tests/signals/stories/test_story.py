@@ -12,6 +12,8 @@ from contracts.releases.steps import Split, Step
 from contracts.times import to_datetime
 from readout.show import incident_words, story_words
 from readout.show.web.signals import incident_page, incidents_page
+from responder.flag_services.flagd import FlagdFile
+from responder.flag_services.rollback import ChangeUnconfirmed
 from runtime.clock import Clock
 from signals.incident_status import IncidentStatus
 from signals.incidents import incidents_of
@@ -71,6 +73,12 @@ def test_a_relapse_is_not_quiet_even_without_a_responder():
     status = status_of([*range(100), *range(580, 600)], ended=200 * SECOND)
     assert incident_words.describe_status(status, NOW) == "continues"
     assert story_words.headline(status, NOW) == "Requests of candidate came back at 00:09"
+
+
+@pytest.mark.parametrize(("seconds", "expected"), [(range(300, 600), "still_exposed"), ([300, 400], "rolled_back")])
+def test_a_verified_stop_by_hand_is_undone_even_if_the_sample_has_only_the_relapse(seconds, expected):
+    status = status_of(seconds, rollback_at(100, by="unknown", history=()))
+    assert (status.rollback.status, status.needs_attention(NOW)) == (expected, expected == "still_exposed")
 
 
 def test_a_stop_that_only_the_traffic_shows_does_not_end_the_need_for_attention():
@@ -179,6 +187,31 @@ def test_a_stop_by_hand_just_after_a_new_signal_pages_nobody(world):
     world.run(3 * MINUTE)
     assert (world.inbox.alarms, world.listed().needs_attention(world.time)) == ([], False)
     assert texts(world.incident())[-1].endswith("The responder did not change the flag then.")
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
+@pytest.mark.parametrize("has_plan", [False, True])
+def test_a_write_without_an_answer_gets_no_credit_for_a_stop_by_hand(tmp_path, monkeypatch, has_plan):
+    def time_out(*_):
+        raise ChangeUnconfirmed("the flag service answered HTTP 503")
+
+    monkeypatch.setattr(FlagdFile, "_write", time_out)
+    world = IncidentDeployment(tmp_path, monkeypatch, has_plan=has_plan)
+    world.begin_harm()
+    world.run(MINUTE)
+    world.stop_by_hand()
+    world.run(2 * MINUTE)
+    status = world.incident()
+    [text] = texts(status)
+    assert text.endswith("The responder tried to change the flag then, and got no clear answer.")
+    assert (status.rollback.status, status.rollback.by) == ("rolled_back", "unknown")
+
+
+def test_an_old_write_without_an_answer_is_not_named():
+    unanswered = (RollbackEvent(to_datetime(60 * SECOND), "stop", "unknown"),)
+    [text] = texts(status_of(range(300), rollback_at(300, by="unknown", history=unanswered)))
+    assert text.endswith("The responder did not change the flag then.")
 
 
 @pytest.mark.slow
