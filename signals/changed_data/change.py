@@ -43,7 +43,7 @@ class DataChange:
     """The change of unit that comes closest, such as 100 for cents."""
     has_flag: bool = True
     is_mixed: bool = False
-    """Whether many events in the span have kept their scale, as during a slow rollout."""
+    """Whether some events in the span have kept their scale, as during a slow rollout."""
 
     @property
     def source(self) -> EventSource:

@@ -33,7 +33,7 @@ MIN_LATENCY_MS: Final = 50
 _MEDIAN_OF: Final = 10
 _MIN_STEP: Final = math.log(30)
 _MAX_PAST_VALUES: Final = 3_000
-_MIN_CHANGED_SHARE: Final = 0.8
+_STRAY_VALUES: Final = 2
 
 _CHANGED_SCORE: Final = 2.0
 _MAX_DROP: Final = 10
@@ -244,6 +244,10 @@ def _describe(field: WatchedField, measure: Measure, sizes: _Sizes, run: Changed
     changed = during.at(step.are_changed(during))
     distance = float(np.median(changed.size - step.usual_of(changed)))
 
+    # If all values have changed, chance puts about as many of them too far beyond the new scale as near the old scale.
+    progress = (during.size - step.usual_of(during)) / distance
+    by_chance = 2 * np.count_nonzero(progress > 3 / 2) + _STRAY_VALUES + len(progress) // 100
+
     factors = _TIME_FACTORS if measure == "duration" else _FACTORS
     factor = 1_000 if measure == "latency" else min(factors, key=lambda each: abs(math.log(each) - abs(distance)))
     return DataChange(
@@ -255,7 +259,7 @@ def _describe(field: WatchedField, measure: Measure, sizes: _Sizes, run: Changed
         events=len(changed.time),
         changed=float(np.quantile(changed.value, 0.5, method="lower")),  # the mean of two huge values would overflow
         factor=factor if step.distance > 0 else 1 / factor,
-        is_mixed=len(changed.time) < _MIN_CHANGED_SHARE * len(during.time),
+        is_mixed=bool(np.count_nonzero(progress < 1 / 2) > by_chance),
     )
 
 

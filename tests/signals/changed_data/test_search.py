@@ -102,13 +102,19 @@ def test_the_times_of_a_scale_select_exactly_the_wrong_events(seed):
     ("is_wrong", "placeholder"),
     [
         (lambda calls: calls.deployed(), "TIME_OF_THE_FIX"),
-        (lambda calls: calls.deployed(DAY) & (calls.time % 3 > 0), "WHICH_EVENTS"),
+        (lambda calls: calls.deployed(DAY) & (calls.time % 7 > 0), "WHICH_EVENTS"),
     ],
     ids=["it goes on", "some pods are right"],
 )
 def test_a_repair_that_could_scale_right_values_has_a_placeholder(is_wrong, placeholder):
     [change] = changes_of(lambda service: service.calls.scale(is_wrong(service.calls), "estimatedCost", 100))
     assert placeholder in describe_repair(WATCH, change)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_amounts_that_overlap_by_chance_need_no_placeholder(seed):
+    [change] = changes_of(FAULTS["revenue is in cents"][1], seed=seed)
+    assert not change.is_mixed
 
 
 @pytest.mark.parametrize(("factor", "is_found"), [(29, False), (31, True), (1 / 29, False), (1 / 31, True)])
