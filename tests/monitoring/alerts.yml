@@ -463,10 +463,11 @@ tests:
       - {series: 'evidence_rollback_signal_timestamp_seconds{instance="a",flag_key="route",rule="scale:done.cost",variation="",severity="warning"}', values: 120x60}
       - {series: 'evidence_rollback_signal_end_timestamp_seconds{instance="a",flag_key="route",rule="scale:done.cost",variation="",severity="warning"}', values: 0x40 2400x20}
     promql_expr_test:
-      - expr: 'ALERTS{alertname=~"EvidenceScaleChanged|EvidenceTelemetryMissing",alertstate="firing"}'
+      - expr: 'ALERTS{alertname="EvidenceScaleChanged",alertstate="firing"}'
         eval_time: 30m
         exp_samples: [{labels: 'ALERTS{alertname="EvidenceScaleChanged",alertstate="firing",flag_key="route",rule="scale:done.cost",severity="ticket"}', value: 1}]
       - {expr: 'ALERTS{alertname="EvidenceScaleChanged",alertstate="firing"}', eval_time: 45m}
+      - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing"}', eval_time: 30m}
 
   - name: EvidenceTelemetryMissing fires until there has been telemetry for an hour, and wakes nobody
     interval: 1m
