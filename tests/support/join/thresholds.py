@@ -8,7 +8,7 @@ from pipeline.join import close, parts, selection
 from pipeline.validate import event_batch, fast_reader, spellings
 from pipeline.write import segment_plans, staging
 from sinks.committing import archives
-from sinks.formats import file_index, flag_groups, parquet, segments
+from sinks.formats import flag_groups, flag_tags, parquet, segments
 from sinks.maintenance import compaction, forgetting, generations, retention
 from unit_metrics.lake import batches, segment_rows
 
@@ -43,7 +43,7 @@ SMALL = (
     (parquet, "ROW_GROUP_ROWS", (1, 3)),
     (parquet, "_MIN_GROUP_ROWS", (1, 2)),
     (parquet, "_MIN_ROWS_PER_UNIT", (1, 2)),
-    (file_index, "_MAX_TAGS", (0, 1)),
+    (flag_tags, "_MAX_TAGS", (0, 1)),
     (compaction, "ROW_GROUP_ROWS", (1, 3)),
     (compaction, "TARGET_BYTES", (15_000, 40_000)),
     (compaction, "_MAX_ROUND_BYTES", (1, 30_000)),
