@@ -115,6 +115,22 @@ def test_the_months_in_the_state_decision_are_skipped_unless_a_variation_stopped
     assert (assert_as_with_all_days(play, monkeypatch)[1] > 30) == is_skipped
 
 
+@pytest.mark.parametrize("share", [0, 1])
+@pytest.mark.parametrize("has_returned", [True, False])
+def test_harm_from_a_variations_return_long_after_the_decision_stays_visible(
+    tmp_path, monkeypatch, share, has_returned
+):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 4)])
+    play.traffic(0, 4, 400, gain=0.3)
+    play.traffic(4, 16, 240, split(share), gain=0.3)
+    play.traffic(16, 20, 400, split(0.5 if has_returned else share), gain=-0.5)
+    play.traffic(20, 60, 80, split(share))
+
+    result, skipped = assert_as_with_all_days(play, monkeypatch)
+    assert (bool(result.harms), result.next_step == "make_default") == (has_returned, not has_returned)
+    assert has_returned or skipped > 30
+
+
 @pytest.mark.parametrize(("day", "had_it"), [(15, False), (25, True)])
 def test_a_route_that_began_in_the_skipped_days_is_dated_by_its_calls(tmp_path, day, had_it):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 4)])

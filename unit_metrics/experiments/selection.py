@@ -33,6 +33,7 @@ from unit_metrics.experiments.calendar import RECENT, ExperimentCalendar, cleanu
 from unit_metrics.experiments.experiment import FlagExperiment, newest_contract
 from unit_metrics.experiments.late_corrections import find_last_correction
 from unit_metrics.experiments.reused_ids import has_reused_ids
+from unit_metrics.experiments.skipped_calls import find_served_variations
 from unit_metrics.experiments.survey import FlagSurvey
 from unit_metrics.experiments.traffic import TrafficQuery
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -67,7 +68,7 @@ def open_experiment(
             days = days.with_late_corrections(flag)
             with SnapshotReader.open(flag, lambda: nullcontext(engine), progress, days.selection) as reader:
                 experiment = FlagExperiment.read(reader, calendar, days.contract, days.covered)
-                wider = days.widened_for(experiment)
+                wider = days.widened_for(experiment, flag)
                 if wider is None:
                     yield reader, experiment
                     return
@@ -194,11 +195,11 @@ class _ExperimentDays:
         last_correction = find_last_correction(flag, TimeSpan(self.covered.since, self._earliest_close))
         return self if last_correction is None else replace(self, corrected_until=last_correction + 1)
 
-    def widened_for(self, experiment: FlagExperiment) -> Self | None:
+    def widened_for(self, experiment: FlagExperiment, flag: LakePart) -> Self | None:
         """Return a wider estimate; None if the traffic confirms this estimate."""
         if not self._shows_start(experiment):
             return replace(self, margin_before=self.margin_before * _MARGIN_GROWTH)
-        if not self._shows_end(experiment):
+        if not self._shows_end(experiment, flag):
             return replace(self, margin_after=self.margin_after * _MARGIN_GROWTH)
 
         observed_end = min(cleanup_start(self.contract), experiment.span.until)
@@ -227,25 +228,29 @@ class _ExperimentDays:
             return not experiment.has_calls_under(earlier, self.covered)
         return experiment.has_calls_under(earlier, margin)
 
-    def _shows_end(self, experiment: FlagExperiment) -> bool:
+    def _shows_end(self, experiment: FlagExperiment, flag: LakePart) -> bool:
         """Return whether a later experiment has taken over in the margin after the declared end."""
         if self.covered.until == ALL_TIME.until or self._finished_at:
             return True
         if self._decided_at:
-            return self._shows_last_calls(experiment, self._decided_at)
+            return self._shows_last_calls(experiment, flag, self._decided_at)
         margin = TimeSpan(self._declared.until, self.covered.until)
         has_successor = experiment.has_calls_under(self.calendar.after(self.contract.experiment_key), margin)
         return has_successor and experiment.span.until <= margin.until
 
-    def _shows_last_calls(self, experiment: FlagExperiment, decided_at: Instant) -> bool:
-        """Return whether each variation has stopped soon after the decision, or has run in the last week.
+    def _shows_last_calls(self, experiment: FlagExperiment, flag: LakePart, decided_at: Instant) -> bool:
+        """Return whether each variation has stopped for good soon after the decision, or has run in the last week.
 
         The checks of recent traffic look at the last days in which both variations ran.
         """
         traffic = experiment.traffic
-        unclear = TimeSpan(decided_at + self.margin_after // 2, self.snapshot.time_limits[1] - RECENT)
-        last_calls = [traffic.last[traffic.is_variation(name)].max(initial=0) for name in self.contract.variations]
-        return not any(unclear.since <= time < unclear.until for time in last_calls)
+        names = self.contract.variations
+        last_calls = {name: traffic.last[traffic.is_variation(name)].max(initial=0) for name in names}
+        stopped = {name for name in names if last_calls[name] < self.snapshot.time_limits[1] - RECENT}
+        if any(last_calls[name] >= decided_at + self.margin_after // 2 for name in stopped):
+            return False
+        skipped = TimeSpan(self.covered.until, self._latest.since)
+        return not stopped or stopped.isdisjoint(find_served_variations(flag, skipped))
 
     @property
     def _decided_at(self) -> Instant | None:
