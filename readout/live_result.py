@@ -29,6 +29,8 @@ class SourceStatus(Struct, frozen=True):
     """If the event has never arrived: the names of the events that have arrived."""
     other_fields: Sequence[str] | None = None
     """If the event has come, but never with the metric's field: the fields that it had."""
+    searched_since: datetime | None = None
+    """If the event was not found, but may be in skipped days: the end of those days."""
 
 
 class ProvisionalMetric(Struct, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ from contracts.metrics.request_fields import LATENCY_FIELD
 from contracts.releases.commands import command
 from contracts.text.formatting import amount, duration, share
 from readout.decide.explain.undecided import far_worse
-from readout.format import clock_time, format_value, join_names, shortlist
+from readout.format import clock_time, day, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
 from readout.result import BaseReadout, FullReadout
 from signals.rule_fit import describe_unnoticed, describe_wait
@@ -141,7 +141,13 @@ def when_counted(metric: ProvisionalMetric, now: datetime) -> str:
 
 def last_seen(metric: ProvisionalMetric, now: datetime) -> dict[str, str]:
     """Return how long ago each source of a metric was seen, by the source's name."""
-    return {source.name: ago(source.last_seen, now) if source.last_seen else "never" for source in metric.sources}
+    return {source.name: _seen(source, now) for source in metric.sources}
+
+
+def _seen(source: SourceStatus, now: datetime) -> str:
+    if source.last_seen:
+        return ago(source.last_seen, now)
+    return f"not since {day(source.searched_since)}" if source.searched_since else "never"
 
 
 def describe_missing_values(readout: BaseReadout) -> str:
@@ -159,7 +165,9 @@ def source_hints(readout: BaseReadout) -> list[str]:
 def _hints(source: SourceStatus) -> Iterator[str]:
     """Say which events did arrive if a metric's event never has, and which fields if its field never has."""
     if source.other_events:
-        yield f"No event named {source.name!r} has arrived. Events that did arrive: {join_names(source.other_events)}."
+        period = f" since {day(source.searched_since)}" if source.searched_since else ""
+        others = join_names(source.other_events)
+        yield f"No event named {source.name!r} has arrived{period}. Events that did arrive: {others}."
     if source.other_fields is not None:
         yield f"No {source.name!r} event has the field {source.field!r}. Its fields: {join_names(source.other_fields)}."
 

@@ -7,8 +7,9 @@ from contracts.durations import DAY
 from contracts.times import to_microseconds
 from readout.decide.readout import readout
 from readout.observe.lake import observe_snapshot
+from readout.show.live_words import last_seen, source_hints
 from tests.support.flag_services.splits import FLAGS
-from tests.support.readout.releases import COST, SOLVED, Play, at, row, said, split
+from tests.support.readout.releases import COST, SOLVED, Play, at, metric, row, said, split
 from tests.support.rehearsal import Rehearsal
 from unit_metrics.experiments import selection
 from unit_metrics.views import read_experiment
@@ -66,6 +67,19 @@ def test_the_note_on_early_exposures_names_its_period(tmp_path):
     play.traffic(60, 62, 40)
 
     assert f"2 exposures between {at(45):%-d %B} and the first live state" in said(read(play)[0])
+
+
+@pytest.mark.parametrize("start", [60, 2])
+def test_a_rare_event_is_called_unseen_only_for_the_days_that_were_read(tmp_path, start):
+    refund = metric(None, "proportion", "happened", "decrease", event="refund")
+    play = Play(tmp_path, states=[("ab", start)], metrics={"solved": SOLVED, "cost": COST, "refund": refund})
+    play.traffic(0, start, 30, split(0))
+    play.traffic(start, start + 1, 20)
+
+    result, _ = read(play)
+    period = f" since {at(45):%-d %B}" if start == 60 else ""
+    assert source_hints(result) == [f"No event named 'refund' has arrived{period}. Events that did arrive: done."]
+    assert last_seen(result.provisional[-1], result.as_of) == {"refund": f"not{period}" if period else "never"}
 
 
 @pytest.mark.parametrize("is_first", [True, False])

@@ -133,7 +133,9 @@ def _read_source(population: ExperimentPopulation, metric: Metric, *, has_rows: 
     own_events = population.experiment.survey.events_of(metric)
     if own_events is None:
         newest_first = sorted(last_seen, key=lambda name: (-last_seen[name], name))
-        return SourceStatus(metric.event, metric.field, None, other_events=newest_first[:_MAX_NAMES])
+        skipped_until = population.experiment.skipped_until
+        since = _to_moment(skipped_until) if skipped_until else None
+        return SourceStatus(metric.event, metric.field, None, newest_first[:_MAX_NAMES], searched_since=since)
 
     seen_at = _to_moment(own_events.times.high)
     if metric.field and not has_rows:
