@@ -58,11 +58,11 @@ def exported(tmp_path):
 def hashed(monkeypatch):
     """Give the names of the files whose events are read for the index."""
     names = []
-    hash_events = FileReader.hash_events
+    read_events = FileReader._read_events  # noqa: SLF001 - every way to the index passes here
     monkeypatch.setattr(
         FileReader,
-        "hash_events",
-        lambda reader, file, *more: names.append(file.name) or hash_events(reader, file, *more),
+        "_read_events",
+        lambda reader, file, *more: names.append(file.name) or read_events(reader, file, *more),
     )
     return names
 
