@@ -9,7 +9,7 @@ from readout.decide.readout import readout
 from readout.observe.lake import observe_snapshot
 from readout.show.live_words import last_seen, source_hints
 from tests.support.flag_services.splits import FLAGS
-from tests.support.readout.releases import COST, SOLVED, Play, at, metric, row, said, split
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, said, split
 from tests.support.rehearsal import Rehearsal
 from unit_metrics.experiments import selection
 from unit_metrics.views import read_experiment
@@ -188,3 +188,36 @@ def test_a_plan_that_starts_by_itself_knows_of_any_earlier_exposure(tmp_path, au
         result = release.readout()
         assert not result.release.next_stage.is_automatic
         assert ("have had candidate before" in result.release.next_stage.because) == (automatic == "canary")
+
+
+@pytest.mark.parametrize(
+    ("milder_day", "low_value", "findings", "is_held", "is_skipped"),
+    [
+        (10, 0.1, {}, True, False),
+        (50, 0.1, {}, True, False),
+        (None, 0.1, {}, False, False),
+        (10, 0.1, {"unsafe": "value"}, False, True),
+        (10, None, {}, False, True),
+    ],
+)
+def test_a_milder_event_long_before_or_after_the_test_puts_low_values_in_doubt(
+    tmp_path, *, milder_day, low_value, findings, is_held, is_skipped
+):
+    play = Play(tmp_path, states=[("ab", 30), ("decision", 34)], findings=findings)
+
+    def review(day, unit, variation, **fields):
+        play.send("guardrails", day + MINUTE, unit, variation, event="review", guardrail="unsafe", **fields)
+
+    play.traffic(0, 30, 30, split(0))
+    for day, unit, variation in play.units(30, 34, 400):
+        play.call(day, unit, variation, 0.9 if variation == "candidate" else 0.6)
+        if low_value and variation == "candidate" and play.count % 4 == 0:
+            review(day, unit, variation, severity="severe", value=low_value)
+    play.traffic(34, 70, 72, gain=0.3)
+    if milder_day:
+        play.call(milder_day, "reviewed", "control")
+        review(milder_day, "reviewed", "control", severity="warning", value=0.1)
+
+    result, days = read(play)
+    assert (bool(result.questions), result.next_step == "make_default") == (is_held, not is_held)
+    assert (len(days) < 60) == is_skipped

@@ -16,7 +16,8 @@ CHECK_COLUMNS: Final = ("event_time", "guardrail", "severity", "values")
 _FLAGLESS: Final = f"""
     SELECT
         guardrail, count(*), count(*) FILTER (severity <> 'severe'),
-        count(*) FILTER (severity = 'info' AND abs("values"['value']) >= {MIN_FINDING_SCORE})
+        count(*) FILTER (severity = 'info' AND abs("values"['value']) >= {MIN_FINDING_SCORE}),
+        count(*) FILTER (severity = 'severe' AND abs("values"['value']) < {MIN_FINDING_SCORE})
     FROM unit_events WHERE kind = 'guardrail' {{of_units}}
     GROUP BY guardrail
 """  # noqa: S608 - our own constant
@@ -32,6 +33,8 @@ class CheckCounts(NamedTuple):
     """Those that are not severe."""
     high_passes: int
     """Those that are `info`, with a value that would be a finding."""
+    low_values: int
+    """Those that are severe, with a value that is too low for a finding."""
 
 
 def count_checks(events: pa.RecordBatch) -> dict[str, CheckCounts]:
@@ -40,8 +43,9 @@ def count_checks(events: pa.RecordBatch) -> dict[str, CheckCounts]:
     sizes = np.abs(number_lookup(events["values"], "value").fill_null(0).to_numpy())
     is_milder = severities.where(lambda severity: severity not in {None, "severe"})
     is_high_pass = severities.where(lambda severity: severity == "info") & (sizes >= MIN_FINDING_SCORE)
+    is_low = severities.where(lambda severity: severity == "severe") & (sizes < MIN_FINDING_SCORE)
 
-    subsets = (names.codes, names.codes[is_milder], names.codes[is_high_pass])
+    subsets = (names.codes, names.codes[is_milder], names.codes[is_high_pass], names.codes[is_low])
     counts = np.column_stack([np.bincount(codes, minlength=len(names.values)) for codes in subsets]).tolist()
     return {name: CheckCounts(*row) for name, row in zip(names.values, counts, strict=True) if any(row)}
 
@@ -52,7 +56,7 @@ def count_flagless_checks(flag_key: str, records: LakeRecords) -> Iterator[dict[
     High passes raise a question by themselves. So if there are any, a slower query counts only the flag's units.
     """
     rows = records.tables.sql(_FLAGLESS.format(of_units="")).fetchall()
-    if any(high_passes for *_, high_passes in rows):
+    if any(high_passes for *_, high_passes, _ in rows):
         of_units = _OF_UNITS.format(flag=literal(flag_key))
         rows = records.connection.sql(_FLAGLESS.format(of_units=of_units)).fetchall()
     return ({name: CheckCounts(*counts)} for name, *counts in rows)

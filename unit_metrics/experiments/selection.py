@@ -142,6 +142,7 @@ class _ExperimentDays:
     margin_after: Duration
     with_later_versions: bool = False
     corrected_until: Instant = 0
+    skips_decision: bool = True
 
     @classmethod
     def estimate(cls, calendar: ExperimentCalendar, experiment: str | None, flag: LakePart) -> Self:
@@ -206,6 +207,11 @@ class _ExperimentDays:
         if observed_end - FIRST_MARGIN > self.ended_at:  # the next flag file was deployed late
             return replace(self, ended_at=observed_end)
 
+        if _needs_milder_events(experiment):
+            wider = replace(self, needed_since=ALL_TIME.since, skips_decision=False)
+            if wider.covered != self.covered:
+                return wider
+
         if experiment.survey.has_versions and not self.with_later_versions:
             wider = replace(self, with_later_versions=True)
             if (
@@ -254,9 +260,9 @@ class _ExperimentDays:
 
     @property
     def _decided_at(self) -> Instant | None:
-        """When the state `decision` began, if the newest experiment is still in it."""
+        """When the state `decision` began, if the newest experiment is still in it, and its days may be skipped."""
         since = start_of_last_state(self.contract, "decision")
-        return since if since < self.ended_at == ALL_TIME.until else None
+        return since if self.skips_decision and since < self.ended_at == ALL_TIME.until else None
 
     @property
     def _declared(self) -> TimeSpan:
@@ -320,6 +326,13 @@ def _needed_since(contract: Contract, flag: LakePart) -> Instant:
     if contract.live_since == MAX_TIME and _starts_by_itself(flag):
         return ALL_TIME.since
     return _live_since(contract, flag.snapshot) - max(longest_window_of(contract), contract.history_us, RECENT)
+
+
+def _needs_milder_events(experiment: FlagExperiment) -> bool:
+    """Return whether one milder event, on any day of the experiment, would put a check's low values in doubt."""
+    declared = experiment.contract.flag.findings
+    undeclared = (counts for name, counts in experiment.survey.checks.items() if name not in declared)
+    return any(counts.low_values and not counts.milder for counts in undeclared)
 
 
 def _starts_by_itself(flag: LakePart) -> bool:
