@@ -25,6 +25,7 @@ from readout.observed import (
 )
 from signals.signal import Signal
 from signals.store import IssueReview
+from unit_metrics.experiments.calendar import start_of_last_state
 from unit_metrics.experiments.experiment import FlagExperiment
 from unit_metrics.experiments.selection import had_current_route
 from unit_metrics.tasks.reader import SnapshotReader
@@ -84,12 +85,21 @@ def _holds_release(
     its end shows whether the acknowledgement has covered them all.
     """
     if review is None:
-        return signal.is_open(now) and not (signal.doubted_check or signal.is_about_change)  # the readout asks itself
+        return signal.is_open(now) and not _is_left_to_readout(signal, experiment)
 
     is_open_issue = signal.is_severe_issue and signal.is_open(now)
     if review.acknowledgement is not None and not is_open_issue:
         return False
     return signal.variation is None or had_current_route(reader, experiment, signal.variation, signal.time)
+
+
+def _is_left_to_readout(signal: Signal, experiment: FlagExperiment) -> bool:
+    """Return whether the readout asks a warning's question itself. It looks for changed data only during the test.
+
+    A field that is lost after the test would hide harm from the checks of recent traffic.
+    """
+    is_lost_later = signal.is_about_lost_name and signal.time >= start_of_last_state(experiment.contract, "decision")
+    return bool(signal.doubted_check) or (signal.is_about_change and not is_lost_later)
 
 
 def _subject(rule: RollbackRule | None) -> str | None:

@@ -126,3 +126,22 @@ def test_a_warning_says_how_to_acknowledge_it_and_not_how_to_stop(worker):
     [(title, action)] = next_actions(warning, IncidentStatus(Incident(warning.id, [warning])), plan=None).items()
     assert title == "What to do"
     assert action.endswith(f"run evidence signals ack {warning.id[:8]} --why REASON")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("field", ["price", "cost"])
+def test_a_field_that_is_lost_after_the_test_holds_the_rollout_while_its_warning_is_open(tmp_path, field):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 4)])
+    worker = Worker(play)
+    play.traffic(1, 5, 1_000, gain=0.3)
+    for day, unit, variation in play.units(5, 6, 300):  # the checks of recent traffic cannot see the renamed cost
+        play.expose(day, unit, variation)
+        play.send("outcomes", day + MINUTE, unit, variation, event="done", solved=True, **{field: 1})
+    worker.look()
+    assert (play.read().next_step == "make_default") == (field == "cost")
+
+    for warning in worker.signals:
+        confirm_change(play.storage, warning, Acknowledgement(time=to_microseconds(at(6)), why="known", by="me"))
+    worker.look(6.01)
+    play.now = 6.02
+    assert play.read().next_step == "make_default"
