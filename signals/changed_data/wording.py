@@ -6,9 +6,11 @@ from typing import Final
 
 from contracts.durations import HOUR, Instant
 from contracts.flag_files.exclusions import AttributeValue, write_entry
+from contracts.metrics.request_fields import COST_FIELD
 from contracts.text.formatting import amount, share
 from contracts.text.one_line import safe_text
 from contracts.times import format_time
+from contracts.wire.spellings import call_field
 from signals.changed_data.change import DataChange
 from signals.changed_data.watch import DataWatch, WatchedField
 from signals.signal import BEFORE_REPAIR
@@ -75,16 +77,19 @@ def _describe_correction(watch: DataWatch, change: DataChange) -> str | None:
     field = change.watched
     if not isinstance(field, WatchedField) or field.use != "value" or field.source.kind != "outcome":
         return None
-    if change.kind == "lost_field" and not change.new_name:
-        return None
 
     options = [option for name in field.source.names for option in _option("event", name)]
-    if change.new_name:  # a rename harms no other outcome, so it begins early enough for all that the sample lacks
-        options += ["--since", _write_second(change.span.since // HOUR * HOUR - HOUR)]
-        options += [*_option("rename", f"{change.new_name}={field.name}"), "--why", "renamed"]
-    else:
+    # A rename or a price overwrites nothing, so it begins early enough for all that the sample lacks.
+    early_start = ["--since", _write_second(change.span.since // HOUR * HOUR - HOUR)]
+    if change.kind != "lost_field":
         options += [*_select_scaled(watch, change), *_option("scale", f"{field.name}={1 / change.factor:.12g}")]
         options += ["--why", "wrong unit"]
+    elif change.new_name:
+        options += [*early_start, *_option("rename", f"{change.new_name}={field.name}"), "--why", "renamed"]
+    elif field.source.has_calls and call_field(field.name) == COST_FIELD:
+        options = ["--model", "MODEL", *early_start, "--price", "RATES", "--why", "no price"]
+    else:
+        return None
     return f"{'' if change.is_over else 'fix the service, and '}run evidence correct {shlex.join(options)}"
 
 

@@ -84,6 +84,11 @@ def test_a_change_names_its_repair(fault, description, repair):
     assert repair in describe_repair(WATCH, change) if repair else describe_repair(WATCH, change) is None
 
 
+def test_calls_that_have_lost_their_cost_can_be_priced():
+    [change] = changes_of(lambda service: service.calls.rename(service.calls.deployed(DAY), "estimatedCost", None))
+    assert "evidence correct --model MODEL --since 2026-06-02T1" in describe_repair(WATCH, change)
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_the_times_of_a_scale_select_exactly_the_wrong_events(seed):
     faults = [(DEPLOY, DEPLOY + 5 * HOUR), (DEPLOY + DAY, DEPLOY + 4 * DAY)]
