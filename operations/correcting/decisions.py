@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from contracts.wire.positions import BLOCK_SIZE, Position
 from operations.correcting.calls import CallContext
 from operations.correcting.changes import OutcomeFields, apply_changes
-from operations.correcting.model_changes import Remark, RemarkCode
+from operations.correcting.model_changes import Remark, RemarkCode, has_model
 from operations.correcting.stored import Obstacle, StoredOutcome, StoredVersion
 from sinks.correction_ledger import CorrectionBatch, NumberChange
 
@@ -95,6 +95,10 @@ class CorrectionJudge:
 
     def decide(self, outcome: StoredOutcome, call: CallContext | None = None) -> CorrectionDecision:
         """Return the decision. Changes of one model need the outcome's context as a `call`."""
+        model = self._changes[0].model
+        if model and call and not has_model(outcome.records[-1].fields, model, call):
+            return CorrectionDecision("unchanged")  # whatever other commands are doing to it
+
         versions = [[*copies] for _, copies in groupby(outcome.records, attrgetter("version"))]
 
         # A batch that lists the version which still counts is on its way, unless workers have read past it.

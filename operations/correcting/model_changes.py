@@ -48,6 +48,12 @@ _UNDIVIDED: Final = Remark("undivided")
 _TIED: Final = Remark("unpriced", "a bill without tokens repeats its cost, and would then count too")
 
 
+def has_model(outcome: _Fields, model: str, context: CallContext) -> bool:
+    """Return whether an outcome has a call of the model, or its bill."""
+    listed = map(context.name_model, msgspec.json.decode(outcome.get(CALLS_FIELD, b"[]")))
+    return model == context.model or model in context.shared_by or model in listed
+
+
 def is_whole(outcome: _Fields, model: str, context: CallContext) -> bool:
     """Return whether all of an outcome's calls are of the model."""
     if CALLS_FIELD not in outcome:

@@ -49,8 +49,9 @@ class Service(Scene):
         fields = {"event": "ai_model_call", "eventId": f"{unit}#bill", "userRequestId": unit, "estimatedCost": cost}
         self.lab.publish("outcomes", unit_event(unit, 10.6, **fields | tokens))
 
-    def change(self, changes, *, undo=False):
-        self.work()
+    def change(self, changes, *, undo=False, work=True):
+        if work:
+            self.work()
         session = CorrectionSession(
             Settings(lake=self.root, max_future="10000d"),
             self,
@@ -134,6 +135,16 @@ def test_each_model_is_scaled_once_and_an_undo_keeps_the_other_changes(service):
 
     service.change(PRICE, undo=True)
     assert service.spend() == {"ada": pytest.approx(0.1 + WRONG / 2), "bob": 2}
+
+
+def test_a_repricing_waits_only_for_earlier_corrections_of_its_own_model(service):
+    calls = [{"model": "embed", "helper": True, "estimatedCost": 1}, {"model": DATED, "estimatedCost": WRONG} | TOKENS]
+    service.call("both", 1 + WRONG, **{"evidence.calls": calls})
+    service.call("first", WRONG)
+    service.call("second", 1, **{"evidence.calls": calls[:1]})
+
+    assert service.change(PRICE) == {"send": 2, "unchanged": 1}
+    assert service.change(discount("embed"), work=False) == {"send": 1, "unchanged": 1, "waiting": 1}
 
 
 def test_an_unknown_model_is_refused_with_the_known_names(service):
