@@ -362,7 +362,8 @@ def _events_like(fields: Mapping[str, Any], kind: Kind, contracts: list[Contract
     if kind != "outcome":
         return [kind]
     metrics = [metric for contract in contracts for metric in contract.outcome_metrics]
-    events = {metric.event for metric in metrics if any(is_same_field(name, metric.field) for name in fields)}
+    readers = (metric for metric in metrics if any(is_same_field(name, metric.field) for name in fields))
+    events = {event for metric in readers for event in metric.events}
     return [*events] if len(events) == 1 else []
 
 

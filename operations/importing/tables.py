@@ -6,6 +6,7 @@ SQL parses the cells and builds the events, which is several times faster than m
 
 import json
 import shlex
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -160,6 +161,11 @@ class TableImport:
         by_name = names.get(snake_case(metric.field or metric.event)) or names.get(snake_case(metric.name))
         return by_name or self._call_columns.get(call_field(metric.field) or "")
 
+    def _event_of(self, metric: Metric) -> str:
+        """Return the name under which a metric's column is published. Metrics share it, or a row would count twice."""
+        readers = Counter(name for other in self.contract.outcome_metrics for name in other.events)
+        return next(name for name, _ in readers.most_common() if name in metric.events)
+
     def _metric_with_history(self, name: str) -> Metric:
         """Return the metric that --before names, by its own name or by its column. Raises SettingsError."""
         for metric in self.contract.outcome_metrics:
@@ -291,7 +297,7 @@ class TableImport:
         events: dict[str, dict[str, str]] = {}
         for metric in self.contract.outcome_metrics:
             if name := self._column_of(metric):
-                events.setdefault(metric.event, {})[metric.field or metric.name] = self._number_columns[name]
+                events.setdefault(self._event_of(metric), {})[metric.field or metric.name] = self._number_columns[name]
         for name, cell in self._number_columns.items():
             if name not in self.metric_columns:
                 events.setdefault(IMPORTED_OUTCOME, {})[name] = cell
@@ -320,7 +326,7 @@ class TableImport:
         If a metric counts the event's occurrences, a row with 0 in that metric's column produces no event.
         """
         for metric in self.contract.outcome_metrics:
-            if metric.event == event and metric.field is None and metric.name in fields:
+            if self._event_of(metric) == event and metric.field is None and metric.name in fields:
                 return f"{fields[metric.name]} > 0"
         return f"coalesce({', '.join(fields.values())}) IS NOT NULL"
 

@@ -165,6 +165,10 @@ def test_an_outcome_without_a_name_gets_none_if_it_may_be_a_refund_or_a_purchase
     assert first_command(("purchase", "increase")).endswith("--set event=purchase")
     assert "dismiss" in first_command(("purchase", "increase"), ("refund", "decrease"))
 
+    metric = "    net: {{event: {0}, field: amount, kind: mean, aggregate: sum, window: 1h, goal: increase}}\n"
+    assert first_command(["[purchase]"]).endswith("--set event=purchase")
+    assert "dismiss" in first_command(["[purchase, refund]"])
+
 
 @pytest.mark.parametrize(
     ("time", "suggested"),

@@ -275,3 +275,14 @@ def test_rows_with_one_request_id_are_steps_of_one_request(user):
     ]
     user.imports("steps.csv", *rows, flag="agent", columns={"request": "turn"})
     assert user.query("SELECT metrics['cost'], metrics['latency'] FROM facts") == [(1.0, (170_000 + 50_000) / 2)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("other_event", ["order", "[order, purchase]", "purchase"])
+def test_a_row_counts_once_for_a_metric_that_lists_several_events(user, other_event):
+    metric = "    {}: {{event: {}, field: amount, kind: mean, aggregate: {}, window: 1d, goal: increase}}\n"
+    metrics = metric.format("revenue", "[purchase, order]", "sum") + metric.format("basket", other_event, "mean")
+    user.settings.flags.mkdir()
+    (user.settings.flags / "route.yaml").write_text(FLAG.replace("  metrics:\n", f"  metrics:\n{metrics}"))
+    user.imports("x.csv", "user_id,time,variant,amount", "a,2026-06-17,control,30", "b,2026-06-17,candidate,5")
+    assert user.query("SELECT unit_id, revenue, basket FROM units_route") == [("a", 30, 30), ("b", 5, 5)]
