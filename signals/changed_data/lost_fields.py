@@ -77,6 +77,14 @@ class _FieldUse(NamedTuple):
         return {name: _have(self.names, name) & ~self.has_field for name in new_names[:_MAX_NEW_NAMES]}
 
 
+def begins_with_field(watch: DataWatch, field: WatchedField, events: SampledEvents) -> bool:
+    """Return whether the first events all have a field, and are enough for a past."""
+    first = np.flatnonzero(events.numbers("is_answer")) if field.source.has_calls else np.arange(len(events))
+    if len(first) < MIN_PAST_EVENTS:
+        return False
+    return bool(_read_use(watch, field, events.at(first[:MIN_PAST_EVENTS])).has_field.all())
+
+
 def find_lost_field(watch: DataWatch, field: WatchedField, events: SampledEvents) -> Iterator[DataChange]:
     """Yield the times in which a field is lost: in all variations, and then in single ones."""
     if field.source.has_calls:

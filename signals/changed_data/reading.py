@@ -34,14 +34,23 @@ def read_sample(reader: SnapshotReader, watch: DataWatch, span: TimeSpan, event_
     return EventSample.merge(reader.map(_SampleTask(watch, span), "Looking for changed data"))
 
 
-def read_changes(reader: SnapshotReader, watch: DataWatch, sample: EventSample) -> list[DataChange]:
+def read_past(reader: SnapshotReader, watch: DataWatch, span: TimeSpan, event_count: int) -> EventSample:
+    """Return the sample of a span before the reader's days, which have `event_count` events of the flag."""
+    with reader.reopen(TimeSelection([span])) as earlier:
+        estimate = event_count * earlier.whole.snapshot.rows // max(reader.whole.snapshot.rows, 1)
+        return read_sample(earlier, watch, span, estimate)
+
+
+def read_changes(
+    reader: SnapshotReader, watch: DataWatch, sample: EventSample, past: EventSample | None = None
+) -> list[DataChange]:
     """Return the changes in a sample. The times of a changed scale take a read of the events around them."""
 
     def read_all(span: TimeSpan) -> EventSample:
         with reader.reopen(TimeSelection([span])) as nearby:
             return EventSample.merge(nearby.map(_SampleTask(watch, span, keeps_all=True)), keeps_all=True)
 
-    return find_changes(watch, sample, read_all)
+    return find_changes(watch, sample, read_all, past)
 
 
 @dataclass(frozen=True)

@@ -20,9 +20,9 @@ def shop(root, revenue=REVENUE, **fields):
     return Play(root, metrics={"solved": SOLVED, "revenue": revenue}, **fields)
 
 
-def sell(play, *, until=FIX, event="purchase", attribute="plan", prefix="", **changed):
+def sell(play, *, days=(0, 8), until=FIX, event="purchase", attribute="plan", prefix="", **changed):
     """Play a clear winner for eight days. The other arguments say what changes for a while."""
-    for day, unit, variation in play.units(0, 8, 1_000):
+    for day, unit, variation in play.units(*days, 125 * (days[1] - days[0])):
         is_changed = CHANGE <= day < until
         plan = "enterprise" if play.count % 10 == 0 else "free"
         play.call(
@@ -122,3 +122,26 @@ def test_a_repeated_readout_finds_the_same_change(tmp_path, monkeypatch):
     play = sell(shop(tmp_path / "lake"), amount=1_000)
     questions = [play.read(is_repeated=is_repeated).questions for is_repeated in (False, True, True)]
     assert questions[0] == questions[1] == questions[2] != []
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("start", [CHANGE, CHANGE + 1])
+@pytest.mark.parametrize(
+    ("change", "seen"),
+    [
+        ({"attribute": "tier"}, ["plan in exposure is absent, and tier comes instead."]),
+        ({"amount_usd": 10}, ["amount in purchase is absent, and amount_usd comes instead."]),
+        ({"event": "order"}, ["purchase is silent, and order comes instead."]),
+        ({"amount": 1_000}, []),
+        ({}, []),
+    ],
+)
+def test_a_later_experiment_knows_the_names_that_were_lost_by_its_start(tmp_path, start, change, seen):
+    play = shop(tmp_path, REVENUE | {"default": 0})
+    sell(play, days=(0, start), until=9, **change)
+    play.edit(day=start, key="second", states=[("ab", start)], prompt="p2")
+    result = sell(play, days=(start, 9), until=9, **change).read()
+
+    changes = [question.detail for question in result.questions if "UTC, " in question.detail]
+    assert [re.sub(r".* UTC, (the \w+ )?", "", detail) for detail in changes] == seen
+    assert (result.proposal == "expand") == (not seen)

@@ -11,8 +11,10 @@ from contracts.times import to_datetime, to_microseconds
 from readout.format import capitalize_first, moment
 from readout.observed import CandidateStats, ObservedChange
 from signals.changed_data.change import DataChange
-from signals.changed_data.reading import read_changes, read_sample
+from signals.changed_data.reading import read_changes, read_past, read_sample
+from signals.changed_data.runs import PAST
 from signals.changed_data.sample import EventSample
+from signals.changed_data.search import needs_past
 from signals.changed_data.watch import EXPOSURES, DataWatch, source_of, value_field_of
 from signals.changed_data.wording import describe_change, describe_repair
 from sinks.formats.arrays import Integers
@@ -34,6 +36,12 @@ def find_data_changes(
     read = TimeSpan(experiment.skipped_until or experiment.span.since, last_window_end)
     sample = read_sample(population.reader, watch, read, experiment.survey.flagged_events)
 
+    past = None
+    follows_another = experiment.span.since > ALL_TIME.since and not experiment.skipped_until
+    if follows_another and needs_past(watch, sample):
+        before = TimeSpan(read.since - PAST, read.since)
+        past = read_past(population.reader, watch, before, experiment.survey.flagged_events)
+
     def concerns_test(change: DataChange) -> bool:
         windows = (experiment.contract.metric(name).window.minimum for name in change.metrics)
         counted = TimeSpan(entered.since, phase_end + (0 if change.source == EXPOSURES else max(windows)))
@@ -41,7 +49,7 @@ def find_data_changes(
         offline = experiment.spans_of_states(["offline"])
         return span.length > sum(span.intersection(pause).length for pause in offline)
 
-    changes = filter(concerns_test, read_changes(population.reader, watch, sample))
+    changes = filter(concerns_test, read_changes(population.reader, watch, sample, past))
     unmatched = (change for stats in candidates.values() for change in _find_unmatched(population, sample, stats))
     return [*(_observe(watch, change) for change in changes), *dict.fromkeys(unmatched)]
 
