@@ -7,6 +7,7 @@ repeats the other changes on the numbers that the service has sent.
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import groupby, pairwise
 from operator import attrgetter
 from typing import Final, Literal, NamedTuple
@@ -119,6 +120,13 @@ class CorrectionJudge:
         except OverflowError:
             return CorrectionDecision("overflow")
         return CorrectionDecision(outcome.obstacle) if outcome.obstacle and decision.code == "send" else decision
+
+    def decide_unread(self, outcome: OutcomeFields) -> CorrectionDecision:
+        """Return the decision on an outcome that is only in Kafka. Only the lake would show a call's model."""
+        with suppress(OverflowError):
+            if self._changes[0].model is None and apply_changes(outcome, self._changes) == outcome:
+                return CorrectionDecision("unchanged")
+        return CorrectionDecision("unread")
 
     def _change(self, current: OutcomeFields, earlier: _EarlierChanges, call: CallContext | None) -> CorrectionDecision:
         scalings = _find_scalings(earlier.in_force)

@@ -119,7 +119,8 @@ class CorrectionSession:
             done += len(batch)
 
         if not self._command.is_undo:
-            self._count_unread(outcomes, stored_until, ends, summary)
+            for position, fields in self._find_unread(outcomes, stored_until, ends):
+                summary.add(position, fields, judge.decide_unread(fields))
         return summary
 
     def _prepare(
@@ -208,10 +209,10 @@ class CorrectionSession:
                 hint = f"did you mean {similar}?" if similar else "check its name, and --event"
                 raise SettingsError(f"no selected outcome has the field {change.field[:80]!r}; {hint}")
 
-    def _count_unread(
-        self, outcomes: StoredOutcomes, stored_until: TopicEnds, ends: TopicEnds, summary: CorrectionSummary
-    ) -> None:
-        """Add the selected outcomes that are only in Kafka. A partition has none once its watermark has passed them."""
+    def _find_unread(
+        self, outcomes: StoredOutcomes, stored_until: TopicEnds, ends: TopicEnds
+    ) -> Iterator[tuple[Position, OutcomeFields]]:
+        """Yield the selected outcomes that are only in Kafka. A partition has none once its watermark is past them."""
         passed = {each.partition for each in outcomes.manifests if (each.watermark or 0) >= self._selection.until}
         spans = {
             (self._topic, partition): OffsetSpan(
@@ -224,7 +225,7 @@ class CorrectionSession:
         for _, partition, records in self._reader.read(spans):
             for events in self._select_records(records):
                 for offset, fields in zip(events["offset"].to_pylist(), to_records(events), strict=True):
-                    summary.add((generation, self._topic, partition, offset), fields, CorrectionDecision("unread"))
+                    yield (generation, self._topic, partition, offset), fields
 
     def _select_records(self, records: Sequence[Record]) -> Iterator[pa.Table]:
         """Yield the selected outcomes among some records, without the corrections of this command."""

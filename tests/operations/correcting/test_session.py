@@ -314,6 +314,13 @@ def test_a_rename_can_be_repeated_and_undone(scene):
     assert scene.costs() == [10, None, 30, None]
 
 
+def test_only_new_outcomes_that_need_the_change_ask_for_a_second_run(scene):
+    scene.publish(paid("stored", None, usd=20))
+    scene.lab.publish("outcomes", paid("of a fixed pod", 30, hour=12), paid("of an old pod", None, hour=12, usd=40))
+    decisions = scene.correct(None, rename="usd=cost", hours=(10, 13), work=False)
+    assert decisions == {"send": 1, "unchanged": 1, "unread": 1}
+
+
 def test_a_renamed_number_is_not_scaled_twice(scene):
     scene.publish(paid("a", 10), paid("b", None, cents=2000))
     assert scene.correct("cents=0.01", rename="cents=cost") == {"send": 1, "unchanged": 1}
