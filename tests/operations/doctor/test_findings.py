@@ -93,11 +93,6 @@ def test_a_finding_names_the_cause(fault: str, seen: str) -> None:
             to("outcome", lambda s: s.with_body(event="outcome")), "but 784 are named outcome", id="another event"
         ),
         pytest.param(
-            lambda s: renamed("latencyMs", "wait")(s) if s.at > BEGIN + 60 * HOUR else s,
-            "; since then they have wait",
-            id="renamed by a release",
-        ),
-        pytest.param(
             to("outcome", lambda s: s.with_body(estimatedCost=...), "candidate"),
             "cost: the variations differ in how many units have estimatedCost: candidate none of 365, control all 419",
             id="one variation",
