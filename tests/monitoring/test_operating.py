@@ -83,14 +83,13 @@ def test_commands_print_what_the_page_shows(own_apache: ApacheKafka, tmp_path: P
     wrong = {"flagKey": events[0]["flagKey"], "unitId": None}
     publish(terminal, [("outcomes", wrong)] * REFUSED, key=events[0]["unitId"])
     terminal.type("evidence worker --stop-at-end")
-    # The page shows a live deployment, which a worker that was just stopped still is.
+    # The page shows the status of a live deployment.
+    (status, shown), *_ = exchanges("", docs("operating"))
+    worker = "EVIDENCE_WEB_PORT=0 evidence worker > worker.log 2>&1"
     is_healthy = "evidence status | grep --quiet 'partitions are healthy'"
-    terminal.type(f"EVIDENCE_WEB_PORT=0 evidence worker & until {is_healthy}; do sleep 1; done; kill $!; wait")
-    status, *_ = exchanges("", docs("operating"))
+    assert_shown(shown, terminal.type(f"{worker} & until {is_healthy}; do sleep 1; done; {status}; kill $!; wait"))
     page = docs("dead-letters")
-    rehearse(
-        terminal, [status, *exchanges("", docs("doctor")), *exchanges("Replay", page), *exchanges("Dismiss", page)]
-    )
+    rehearse(terminal, [*exchanges("", docs("doctor")), *exchanges("Replay", page), *exchanges("Dismiss", page)])
 
     misspelt = [events[1] | {"variation": "canddate", "eventId": str(number)} for number in range(40)]
     publish(terminal, [("outcomes", event) for event in misspelt])
