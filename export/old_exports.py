@@ -31,7 +31,8 @@ def stop_old_exports(lake: Storage, destination: TableDestination, now: Instant,
     exports = [export for export in read_exports(lake) if isinstance(export, TablesExport)]
     old = [export for export in exports if export.format == destination.format and not export.knows_whole_days]
     if since is None:  # another machine may know the folder by another path
-        may_run = any(_may_write(export, now) for export in old) or not (old or record())
+        may_be_unrecorded = not old and not record()
+        may_run = may_be_unrecorded or any(_may_write(export, now) for export in old)
         destination.allow_whole_days(since=now + LONGEST_STEP if may_run else 0)
         if may_run:
             log.warning("an export of an earlier version may still run; small days are merged in an hour at the latest")

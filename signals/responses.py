@@ -91,8 +91,9 @@ def _combine(files: Sequence[RollbackRecord]) -> RollbackRecord:
     writes = {write for file in files for write in file.history}
     for file in files:
         # Up to 0.17.0, no file has a history. The first tells of a write, and so does the change by a release's stop.
-        is_write = file is files[0] if file.by is None else file.status == "changed" and file.by != BY_UNKNOWN
-        if is_write and not file.history:
+        is_first_write = file.by is None and file is files[0]
+        is_named_change = file.status == "changed" and file.by not in {None, BY_UNKNOWN}
+        if (is_first_write or is_named_change) and not file.history:
             writes.add(RollbackEvent(file.changed_at, "stop", file.by or BY_RESPONDER))
 
     history = (*sorted(writes, key=lambda write: write.at),)

@@ -122,10 +122,16 @@ class ShardUpdate:
 
     def _summarize_files(self, files: Sequence[FileRef]) -> list[tuple[FileRef, FileSummary, Records]]:
         """Read some files together. If that fails, read each alone, and leave out the damaged files."""
-        name = files[0].name
-        with self._noting_damage(name) if len(files) == 1 else suppress(OSError, pa.ArrowException, DamagedFile):
-            return [(file, *result) for file, result in zip(files, self.reader.summarize(files), strict=True)]
-        return [result for file in files for result in self._summarize_files([file])] if len(files) > 1 else []
+        if len(files) > 1:
+            with suppress(OSError, pa.ArrowException, DamagedFile):
+                return [(file, *result) for file, result in zip(files, self.reader.summarize(files), strict=True)]
+
+        readable = []
+        for file in files:
+            with self._noting_damage(file.name):
+                [(summary, records)] = self.reader.summarize([file])
+                readable.append((file, summary, records))
+        return readable
 
     def _summarize_segment(self, segment: SegmentRef) -> FileSummary:
         is_open = self._find_open(segment)

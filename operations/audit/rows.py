@@ -100,7 +100,8 @@ def has_unknown_call_key(value: bytes) -> bool:
     """Return whether a record's listed calls have an unknown key. Workers up to 0.17.0 have ignored such a list."""
     known = {field.alias for field in ListedCall.model_fields.values()}
     try:
-        return any(call.keys() - known for call in json.loads(strip_registry_framing(value) or value)[CALLS_FIELD])
+        calls = json.loads(strip_registry_framing(value) or value)[CALLS_FIELD]
+        return any(call.keys() - known for call in calls)
     except ValueError, KeyError:
         return False
 

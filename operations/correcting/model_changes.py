@@ -115,7 +115,9 @@ def _reprice_single(
         report(Remark("unpriced", "it has several calls, and no list of their models"))
         return outcome
 
-    price = _price_call(outcome, cost, change, (lambda _: report(_BILLED)) if context.is_bill and cost else report)
+    is_gateways_cost = context.is_bill and bool(cost)
+    report_kept_cost: Report = (lambda _: report(_BILLED)) if is_gateways_cost else report
+    price = _price_call(outcome, cost, change, report_kept_cost)
     return outcome if price is None else _with_cost(outcome, price)
 
 

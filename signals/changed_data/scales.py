@@ -249,7 +249,8 @@ def _describe(field: WatchedField, measure: Measure, sizes: _Sizes, run: Changed
     by_chance = 2 * np.count_nonzero(progress > 3 / 2) + _STRAY_VALUES + len(progress) // 100
 
     factors = _TIME_FACTORS if measure == "duration" else _FACTORS
-    factor = 1_000 if measure == "latency" else min(factors, key=lambda each: abs(math.log(each) - abs(distance)))
+    nearest_factor = min(factors, key=lambda each: abs(math.log(each) - abs(distance)))
+    factor = 1_000 if measure == "latency" else nearest_factor
     return DataChange(
         kind="impossible_latency" if measure == "latency" else "scale",
         watched=field,
