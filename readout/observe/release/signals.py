@@ -85,7 +85,7 @@ def _holds_release(
     its end shows whether the acknowledgement has covered them all.
     """
     if review is None:
-        return signal.is_open(now) and not _is_left_to_readout(signal, experiment)
+        return signal.is_open(now) and not _is_left_to_readout(signal, experiment, now)
 
     is_open_issue = signal.is_severe_issue and signal.is_open(now)
     if review.acknowledgement is not None and not is_open_issue:
@@ -93,13 +93,13 @@ def _holds_release(
     return signal.variation is None or had_current_route(reader, experiment, signal.variation, signal.time)
 
 
-def _is_left_to_readout(signal: Signal, experiment: FlagExperiment) -> bool:
+def _is_left_to_readout(signal: Signal, experiment: FlagExperiment, now: Instant) -> bool:
     """Return whether the readout asks a warning's question itself. It looks for changed data only during the test.
 
-    A field that is lost after the test would hide harm from the checks of recent traffic.
+    A field that is absent after the test, since whenever, would hide harm from the checks of recent traffic.
     """
-    is_lost_later = signal.is_about_lost_name and signal.time >= start_of_last_state(experiment.contract, "decision")
-    return bool(signal.doubted_check) or (signal.is_about_change and not is_lost_later)
+    is_absent_later = signal.is_about_lost_name and now >= start_of_last_state(experiment.contract, "decision")
+    return bool(signal.doubted_check) or (signal.is_about_change and not is_absent_later)
 
 
 def _subject(rule: RollbackRule | None) -> str | None:

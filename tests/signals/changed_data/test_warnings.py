@@ -145,3 +145,25 @@ def test_a_field_that_is_lost_after_the_test_holds_the_rollout_while_its_warning
     worker.look(6.01)
     play.now = 6.02
     assert play.read().next_step == "make_default"
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("field", ["price", "cost"])
+def test_a_field_that_was_lost_during_the_test_holds_the_finish_while_its_warning_is_open(tmp_path, field):
+    play = Play(tmp_path)
+    worker = Worker(play)
+    play.traffic(1, 3, 400, gain=0.3)
+    for day, unit, variation in play.units(3, 4, 200):
+        play.expose(day, unit, variation)
+        play.send("outcomes", day + MINUTE, unit, variation, event="done", solved=True, **{field: 1})
+    worker.look()
+
+    play.edit(states=[("ab", 0), ("decision", 4)])  # the owner expands without the readout's advice
+    play.now = 4.01
+    assert any(signal.holds_release for signal in play.read().signals) == (field == "price")
+
+    for warning in worker.signals:
+        confirm_change(play.storage, warning, Acknowledgement(time=to_microseconds(at(4.01)), why="known", by="me"))
+    worker.look(4.02)
+    play.now = 4.03
+    assert not any(signal.holds_release for signal in play.read().signals)
