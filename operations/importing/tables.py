@@ -118,6 +118,7 @@ class TableImport:
         if not self.has_exposures and not {"unit", "time"} <= self.layout.roles.keys():
             raise no_variation_error(self.layout)
 
+        self._check_event_lists()
         good_row_conditions = [*self._skip_rows(skip)]
         is_good = " AND ".join(["true", *good_row_conditions])
         self._report_bad_cells(is_good, lose_cell)
@@ -165,6 +166,17 @@ class TableImport:
         """Return the name under which a metric's column is published. Metrics share it, or a row would count twice."""
         readers = Counter(name for other in self.contract.outcome_metrics for name in other.events)
         return next(name for name, _ in readers.most_common() if name in metric.events)
+
+    def _check_event_lists(self) -> None:
+        """Raise SettingsError if a metric with a column of its own would read two outcomes of one row."""
+        published = self._outcome_fields()
+        for metric in self.contract.outcome_metrics:
+            names = [name for name in metric.events if name in published]
+            if len(names) > 1 and (column := self._column_of(metric)):
+                raise SettingsError(
+                    f"the column {cite(column)} cannot be divided between {' and '.join(names)}, which {metric.name} "
+                    "and other metrics read; keep only a column for each of these events, named as its metric"
+                )
 
     def _metric_with_history(self, name: str) -> Metric:
         """Return the metric that --before names, by its own name or by its column. Raises SettingsError."""

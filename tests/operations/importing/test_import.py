@@ -286,3 +286,21 @@ def test_a_row_counts_once_for_a_metric_that_lists_several_events(user, other_ev
     (user.settings.flags / "route.yaml").write_text(FLAG.replace("  metrics:\n", f"  metrics:\n{metrics}"))
     user.imports("x.csv", "user_id,time,variant,amount", "a,2026-06-17,control,30", "b,2026-06-17,candidate,5")
     assert user.query("SELECT unit_id, revenue, basket FROM units_route") == [("a", 30, 30), ("b", 5, 5)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_total", [False, True])
+def test_a_column_is_not_divided_among_the_events_of_a_list(user, has_total):
+    metric = "    {}: {{event: {}, field: amount, kind: mean, aggregate: sum, window: 1d, goal: increase}}\n"
+    events = {"sales": "sale", "renewals": "renewal", "revenue": "[sale, renewal]"}
+    metrics = "".join(metric.format(*named) for named in events.items())
+    user.settings.flags.mkdir()
+    (user.settings.flags / "route.yaml").write_text(FLAG.replace("  metrics:\n", f"  metrics:\n{metrics}"))
+    header = "user_id,time,variant,sales,renewals,revenue"
+    rows = [header, "a,2026-06-17,control,30,4,34", "b,2026-06-17,candidate,5,1,6"]
+    if has_total:
+        with pytest.raises(SettingsError, match=r"revenue.? cannot be divided between sale and renewal"):
+            user.imports("x.csv", *rows)
+    else:
+        user.imports("x.csv", *(row.rpartition(",")[0] for row in rows))
+        assert user.query("SELECT unit_id, sales, revenue FROM units_route") == [("a", 30, 34), ("b", 5, 6)]
