@@ -141,6 +141,15 @@ def test_findings_count_for_the_variation_of_the_request_that_they_name(tmp_path
     assert play.read().proposal == proposal
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize(("severity", "proposal"), [("warning", "continue"), ("severe", "expand")])
+def test_a_milder_event_of_any_unit_counts_beside_the_high_passes_of_another_check(tmp_path, severity, proposal):
+    play = checked(tmp_path, 0, 0.1, has_flag=False, value=0.2)
+    play.send("guardrails", 1, "outside the test", None, **SEVERE | {"severity": severity, "value": 0.2})
+    play.send("guardrails", 1, "outside the test", None, **SEVERE | {"guardrail": "tone", "severity": "info"})
+    assert play.read().proposal == proposal
+
+
 def judged(root, failures, *, has_flag=True, **fields):
     """Play a better candidate whose judge passes with 0.9, and fails this many of the candidate's answers with 0.1."""
     play = Play(root, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})

@@ -54,9 +54,12 @@ def count_flagless_checks(flag_key: str, records: LakeRecords) -> Iterator[dict[
     """Yield the counts of the events without a flag.
 
     High passes raise a question by themselves. So if there are any, a slower query counts only the flag's units.
+    A milder event of any unit still shows that its check has several severities.
     """
     rows = records.tables.sql(_FLAGLESS.format(of_units="")).fetchall()
+    milder = {name: count for name, _, count, *_ in rows}
     if any(high_passes for *_, high_passes, _ in rows):
         of_units = _OF_UNITS.format(flag=literal(flag_key))
         rows = records.connection.sql(_FLAGLESS.format(of_units=of_units)).fetchall()
-    return ({name: CheckCounts(*counts)} for name, *counts in rows)
+    own = {name: CheckCounts(*counts) for name, *counts in rows}
+    return ({name: own.get(name, CheckCounts(0, 0, 0, 0))._replace(milder=count)} for name, count in milder.items())
