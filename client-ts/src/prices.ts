@@ -29,8 +29,8 @@ const OWN_MODELS = [
 /** A repository, a size or a quantisation. Anybody may host these, so only a prefix such as `groq/` gives a price. */
 const OPEN_WEIGHTS = [/\/[^/]*[A-Z][^/]*$|\dB\b/, /deepseek.*\db\b|gguf|awq|gptq|fp8|q\d_/i];
 
-/** OpenAI's search models have a fee per call, which the price list lacks. */
-const SEARCH_MODEL = /gpt-.*-search-/;
+/** The price list has only the text rates of these models, whose calls always have a fee or audio. */
+const MODEL_FEES = Object.entries({ "its search": /gpt-.*-search-/, "its audio": /gpt-4o.*-audio/ });
 /** The counts that are known to have a much higher rate than text. */
 const DEAR_COUNT = /audio|ttl_12h/i;
 /** What Anthropic adds to the price of tokens for `inference_geo: "us"`. */
@@ -86,7 +86,7 @@ export class Pricing {
       );
       return undefined;
     }
-    const fee = reply.unlistedFee ?? (SEARCH_MODEL.test(usage.model) ? "its search" : undefined);
+    const fee = reply.unlistedFee ?? MODEL_FEES.find(([, names]) => names.test(usage.model))?.[0];
     if (fee) return noPrice(usage.model, fee);
     const listing = this.#listingOf(soldAs(usage.model, reply), priceContext(reply));
     if (!listing) return noPrice(usage.model, "the model or its service tier");

@@ -35,8 +35,16 @@ _INCLUDED_COUNTS: Final = frozenset(
     cacheReadInputTokens cacheWriteInputTokens cacheReadInputTokenCount cacheWriteInputTokenCount""".split()  # noqa: SIM905
 )
 """The fields of usage reports that the published tokens include at the same rate, or that cost nothing."""
+_MODEL_FEES: Final = {"its search": re.compile("gpt-.*-search-"), "its audio": re.compile("gpt-4o.*-audio")}
+"""The price list has only the text rates of these models, whose calls always have a fee or audio."""
+
 _NO_COUNT: Final = re.compile("(_time|_ms|_duration)$|cost")
 """The names of times and prices."""
+
+
+def model_fee(model: str) -> str | None:
+    """Return the part of a model's bills that the price list lacks; None if there is no such part."""
+    return next((fee for fee, names in _MODEL_FEES.items() if names.search(model)), None)
 
 
 def billed_tool(tools: AbstractSet[str]) -> str | None:

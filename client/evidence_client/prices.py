@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any, Final, SupportsFloat
 
-from evidence_client.fees import billed_tool, further_counts
+from evidence_client.fees import billed_tool, further_counts, model_fee
 from evidence_client.guard import warn_once
 from evidence_client.rates import Rates
 from evidence_client.responses import Api, BillingDetails, ModelReply, Usage
@@ -40,8 +40,6 @@ _OWN_MODEL: Final = re.compile("|".join(_OWN_MODELS))
 _OPEN_WEIGHTS: Final = re.compile(r"/[^/]*[A-Z][^/]*$|[0-9]B\b|(?i:deepseek.*[0-9]b\b|gguf|awq|gptq|fp8|q[0-9]_)")
 """A repository, a size or a quantisation. Anybody may host these, so only a prefix such as `groq/` gives a price."""
 
-_SEARCH_MODEL: Final = re.compile("gpt-.*-search-")
-"""OpenAI's search models have a fee per call, which the price list lacks."""
 _DEAR_COUNT: Final = re.compile("audio|ttl_12h", re.IGNORECASE)
 _US_SURCHARGE: Final = 0.1
 """What Anthropic adds to the price of tokens for `inference_geo="us"`."""
@@ -122,7 +120,7 @@ def _list_price(model: str, usage: Usage, bill: BillingDetails) -> float:
     """Return the price in US dollars. Raises NoPrice unless the list has a rate for everything that was billed."""
     if load_list_prices() is None:
         raise NoPrice(f"{_UNKNOWN}; for a vendor's prices, install the extra `prices`")
-    if fee := bill.unlisted_fee or billed_tool(bill.tools) or (_SEARCH_MODEL.search(model) and "its search"):
+    if fee := bill.unlisted_fee or billed_tool(bill.tools) or model_fee(model):
         raise NoPrice(f"{fee} has no list price; {_FIX}")
     listing = _find_model(model, is_bedrock=bill.api == "converse") if bill.report or bill.counts else None
     if listing is None:

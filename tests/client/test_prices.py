@@ -185,10 +185,10 @@ def langchain_message(content="Yes.", **metadata):
     return {"type": "ai", "content": content, "response_metadata": metadata, "usage_metadata": usage}
 
 
-def pydantic_ai_response(tool, provider):
+def pydantic_ai_response(tool, provider, model="gpt-4.1"):
     usage = SimpleNamespace(input_tokens=1000, output_tokens=100, cost=0.5)
     parts = [{"part_kind": "builtin-tool-call", "tool_name": tool}, {"part_kind": "text", "content": "Yes."}]
-    fields = {"kind": "response", "model_name": "gpt-4.1", "provider_name": provider, "parts": parts, "usage": usage}
+    fields = {"kind": "response", "model_name": model, "provider_name": provider, "parts": parts, "usage": usage}
     return SimpleNamespace(**fields, cost=lambda: SimpleNamespace(total_price=0.5))
 
 
@@ -206,6 +206,8 @@ def pydantic_ai_response(tool, provider):
         (pydantic_ai_response("code_execution", "google-gla"), 0.5),
         (pydantic_ai_response("code_execution", "openai"), None),
         (pydantic_ai_response("image_generation", "openai"), None),
+        (pydantic_ai_response("mcp_server:github", "openai", "gpt-4o-mini-audio-preview"), None),
+        (pydantic_ai_response("mcp_server:github", "openai", "gpt-audio"), 0.5),
     ],
 )
 def test_a_framework_has_no_cost_if_its_counts_omit_a_billed_part(response, cost):

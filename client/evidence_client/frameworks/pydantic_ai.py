@@ -7,7 +7,7 @@ import inspect
 from contextlib import suppress
 from typing import Any, Final, SupportsFloat
 
-from evidence_client.fees import billed_tool
+from evidence_client.fees import billed_tool, model_fee
 from evidence_client.fields import count, first, get, has
 from evidence_client.frameworks.delegation import as_reply, unlisted_calls
 from evidence_client.responses import TOKEN_COUNTS, ModelReply, Replies
@@ -49,7 +49,8 @@ def read_result(result: Any, replies: Replies) -> None:  # noqa: ANN401
         _add_delegates(result, replies)
 
     for reply, response in zip(replies.steps, responses, strict=True):
-        if billed_tool(reply.bill.tools) and _is_estimate(reply.stated_cost, response):
+        fee = billed_tool(reply.bill.tools) or model_fee(reply.usage.model or "")
+        if fee and _is_estimate(reply.stated_cost, response):
             reply.stated_cost = None
 
 
