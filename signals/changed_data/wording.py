@@ -54,8 +54,14 @@ def describe_change(change: DataChange) -> str:
 
 
 def describe_repair(watch: DataWatch, change: DataChange) -> str | None:
-    """Return what repairs the stored events, as an order without a capital letter; None if nothing does."""
+    """Return what repairs the stored events, as an order without a capital letter; None if nothing does.
+
+    An outage that sends `error` in place of `solved` looks like a rename, whose repair would make failures successes.
+    """
     repair = _describe_edit(watch, change) or _describe_correction(watch, change)
+    if repair and change.new_name:
+        old_name = change.field or change.source.title
+        repair = f"check that {change.new_name} means the same as {old_name}, and only then {repair}"
     return repair and safe_text(repair)
 
 

@@ -84,6 +84,20 @@ def test_a_change_names_its_repair(fault, description, repair):
     assert repair in describe_repair(WATCH, change) if repair else describe_repair(WATCH, change) is None
 
 
+@pytest.mark.parametrize(
+    ("fault", "names"),
+    [
+        ("the primary metric's field is renamed for a day", "is_solved means the same as solved"),
+        ("purchases are renamed", "order means the same as purchase"),
+        ("revenue is in cents", None),
+    ],
+)
+def test_a_new_name_is_repaired_only_if_it_means_the_same(fault, names):
+    [change] = changes_of(FAULTS[fault][1])
+    repair = describe_repair(WATCH, change)
+    assert repair.startswith(f"check that {names}, and only then ") if names else "check that" not in repair
+
+
 def test_calls_that_have_lost_their_cost_can_be_priced():
     [change] = changes_of(lambda service: service.calls.rename(service.calls.deployed(DAY), "estimatedCost", None))
     assert "evidence correct --model MODEL --since 2026-06-02T1" in describe_repair(WATCH, change)
