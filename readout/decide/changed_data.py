@@ -1,9 +1,12 @@
 """Asks whether a change of the data is real. Until it is repaired or acknowledged, its metrics get no good verdict."""
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from contracts.text.formatting import count_of
 from contracts.times import to_microseconds
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.question import Question
@@ -17,14 +20,22 @@ _SAMPLING_MARGIN: Final = timedelta(hours=1)
 
 
 def find_open_changes(context: ComparisonContext) -> list[ObservedChange]:
-    """Return the changes in control or the candidate that nobody has acknowledged."""
+    """Return the changes in control or the candidate that nobody has acknowledged. One that recurs is listed once."""
     answers = [(answer.subjects, to_microseconds(answer.at)) for answer in context.observed.acknowledged]
-    return [
-        change
-        for change in context.observed.data_changes
-        if not is_confirmed(change.subject, to_microseconds(to_second(change.answered_since)), answers)
-        and (not change.variations or {*change.variations} & {*context.names})
-    ]
+    recurrences = defaultdict[tuple[str, tuple[str, ...]], list[ObservedChange]](list)
+    for change in context.observed.data_changes:
+        is_answered = is_confirmed(change.subject, to_microseconds(to_second(change.answered_since)), answers)
+        if not is_answered and (not change.variations or {*change.variations} & {*context.names}):
+            recurrences[change.subject, change.metrics].append(change)
+    return [_mention_later(first, later) for first, *later in recurrences.values()]
+
+
+def _mention_later(first: ObservedChange, later: Sequence[ObservedChange]) -> ObservedChange:
+    """One acknowledgement confirms them all. After a repair of the first, the next is asked about."""
+    if not later:
+        return first
+    again = f"It changed {count_of(len(later), 'more time')}, last on {moment(later[-1].since)} UTC"
+    return replace(first, description=f"{first.description}. {again}")
 
 
 def object_to_changes(

@@ -86,9 +86,19 @@ def begins_with_field(watch: DataWatch, field: WatchedField, events: SampledEven
 
 
 def find_lost_field(watch: DataWatch, field: WatchedField, events: SampledEvents) -> Iterator[DataChange]:
-    """Yield the times in which a field is lost: in all variations, and then in single ones."""
-    if field.source.has_calls:
-        events = events.at(events.numbers("is_answer"))
+    """Yield the times in which a field is lost.
+
+    Failed calls lack fields too. If no call shows that it was answered, only a new name tells a loss from an outage.
+    """
+    if not field.source.has_calls:
+        return _find_losses(watch, field, events)
+    if (is_answer := events.numbers("is_answer")).any():
+        return _find_losses(watch, field, events.at(is_answer))
+    return (loss for loss in _find_losses(watch, field, events) if loss.new_name)
+
+
+def _find_losses(watch: DataWatch, field: WatchedField, events: SampledEvents) -> Iterator[DataChange]:
+    """Yield the losses in all variations, and then those in single ones."""
     if _read_use(watch, field, events).has_field.all():
         return
     use = _read_use(watch, field, events.once_per_hour)

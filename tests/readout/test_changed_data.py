@@ -70,6 +70,20 @@ def test_a_change_holds_a_winner_until_it_is_acknowledged(tmp_path, change, seen
 
 
 @pytest.mark.nightly
+def test_a_change_that_recurs_is_one_question(tmp_path):
+    play = sell(shop(tmp_path, REVENUE | {"margin": "90%"}), days=(0, 6), amount=1_000)
+    for day, unit, variation in play.units(6, 8, 250):
+        play.call(day, unit, variation, 0.8 if variation == "candidate" else 0.5, ran={"attributes": {"plan": "free"}})
+        play.send("outcomes", day + MINUTE, unit, None, event="purchase", amount=0.1 if 6.5 <= day < 7 else 10)
+    [question] = play.read().questions
+    assert "about 100 times as large" in question.detail
+    assert f"It changed 1 more time, last on {at(6.5):%-d %B}" in question.detail
+
+    acknowledge(play, question)
+    assert play.read().questions == []
+
+
+@pytest.mark.nightly
 def test_a_change_of_a_metric_that_decides_nothing_is_a_note(tmp_path):
     result = sell(shop(tmp_path, guardrailMetrics=[]), amount=1_000).read()
     assert (result.proposal, result.questions) == ("expand", [])

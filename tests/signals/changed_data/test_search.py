@@ -98,6 +98,16 @@ def test_a_new_name_is_repaired_only_if_it_means_the_same(fault, names):
     assert repair.startswith(f"check that {names}, and only then ") if names else "check that" not in repair
 
 
+@pytest.mark.parametrize("new_name", ["price", None], ids=["renamed", "an outage"])
+def test_only_a_new_name_shows_a_lost_field_of_calls_that_never_have_tokens(new_name):
+    def deploy(service):
+        for name in ("inputTokens", "outputTokens", "refused"):
+            del service.calls.fields[name]
+        service.calls.rename(service.calls.deployed(DAY), "estimatedCost", new_name)
+
+    assert [change.new_name for change in changes_of(deploy)] == ([new_name] if new_name else [])
+
+
 def test_calls_that_have_lost_their_cost_can_be_priced():
     [change] = changes_of(lambda service: service.calls.rename(service.calls.deployed(DAY), "estimatedCost", None))
     assert "evidence correct --model MODEL --since 2026-06-02T1" in describe_repair(WATCH, change)
