@@ -11,6 +11,7 @@ from datetime import datetime
 from typing import Final, Literal, NamedTuple, get_args
 
 from contracts.flag_files.exclusions import Exclusion
+from contracts.flag_files.fields import EventSubject
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
 from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from contracts.releases.summaries import ReleaseSummary
@@ -298,7 +299,9 @@ class MetricStats:
 
     overall: SamplePair
     second_readings: Mapping[str, Sequence[SamplePair]] = field(default_factory=dict)
-    """Like `overall`, under other readings of the data. Each key is a `SecondReading.cause`, up to any colon."""
+    """Like `overall`, under other readings of the data. Each key is a `SecondReading.cause`."""
+    outside: Mapping[EventSubject, MetricStats] = field(default_factory=dict)
+    """The metric with each value of `about` that would change it, also in the subgroups that may hide harm."""
     final: SamplePair | None = None
     """The samples of the units that entered by the planned end, once the final analysis is due."""
     contrast: float = 1.0

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import cached_property
+from typing import Self
 
 from contracts.flag_files.fields import State
 from contracts.flags import Contract, Metric, RatioMetric
@@ -95,6 +96,12 @@ class CandidateAssessment:
 
     def second_readings(self, metric: Metric | RatioMetric, stats: MetricStats) -> list[SecondReading]:
         return find_readings(self.comparison_context, metric, stats)
+
+    def with_stats(self, metric: Metric | RatioMetric, stats: MetricStats) -> Self:
+        """Return the assessment that other statistics of one metric would give."""
+        own = replace(self.stats, metrics={**self.stats.metrics, metric.name: stats})
+        candidates = {**self.observed.candidates, self.names.candidate: own}
+        return replace(self, observed=replace(self.observed, candidates=candidates))
 
     @property
     def is_concurrent(self) -> bool:
@@ -273,7 +280,13 @@ class CandidateAssessment:
     def row_of(self, metric: Metric | RatioMetric, pair: SamplePair) -> MetricRow:
         """Return a metric's row for other samples, such as those of the units that had no incident."""
         stats = replace(
-            self.stats.metrics[metric.name], overall=pair, final=None, dominant_units=(), second_readings={}, cap=None
+            self.stats.metrics[metric.name],
+            overall=pair,
+            final=None,
+            dominant_units=(),
+            second_readings={},
+            outside={},
+            cap=None,
         )
         return self._row(metric, self._judge(metric, stats))
 

@@ -441,16 +441,20 @@ class ReleaseObjection:
     def rule(self) -> ReasonCode:
         return self.code or self.cause.value.rule
 
+    @property
+    def clause(self) -> str:
+        """The cause's sentence without its capital letter and its full stop."""
+        sentence = self._format(self.cause.value.sentence)
+        return sentence[0].lower() + sentence[1:].removesuffix(".")
+
     def __str__(self) -> str:
         """Return the sentence and its remedy."""
-        if self.wording:
-            return self.wording
         _, sentence, remedy = self.cause.value
-        names = shortlist([*map(plain, self.metrics)])
-        template = f"{sentence} {remedy}".rstrip()
-        return (
-            _StyledFormatter().format(template, metrics=names, model_name_fix=model_name_fix(), **self.figures).lstrip()
-        )
+        return self.wording or self._format(f"{sentence} {remedy}".rstrip())
+
+    def _format(self, template: str) -> str:
+        figures = {"metrics": shortlist([*map(plain, self.metrics)]), "model_name_fix": model_name_fix()}
+        return _StyledFormatter().format(template, **figures, **self.figures).lstrip()
 
 
 class _StyledFormatter(Formatter):

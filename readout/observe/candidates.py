@@ -4,11 +4,12 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
 from itertools import starmap
-from typing import Final
+from typing import Final, Self
 
 import numpy as np
 
 from contracts.durations import DAY, Instant
+from contracts.flag_files.fields import EventSubject
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_datetime, to_microseconds
@@ -57,7 +58,7 @@ from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.kernel.bills import BillRule
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
-from unit_metrics.rows.entry_query import BILL_RECOUNTS, ID_RECOUNTS, OUTSIDE_RECOUNTS
+from unit_metrics.rows.entry_query import BILL_RECOUNTS, ID_RECOUNTS, OUTSIDE_RECOUNTS, recount_in
 from unit_metrics.tasks.progress import report_each
 
 _TREND_POINTS: Final = 24
@@ -73,6 +74,8 @@ class CandidateReader:
     """The planned end of the test, if it has come and qualifies for a final analysis."""
     scope: str = PHASE_SCOPE
     """The scope of the compared units. Only a recount has others."""
+    outside_recount: str | None = None
+    """One of `OUTSIDE_RECOUNTS`, which then applies to every scope."""
     _measurements: dict[str, CohortMeasurement] = field(default_factory=dict)
     _adjusted: set[str] = field(default_factory=set)
     """The metrics whose samples use the history. `_read_metric` decides that, also for the recounts."""
@@ -143,12 +146,28 @@ class CandidateReader:
             "outage": [outage_scope(self.candidate)] if self._outages else [],
         }
         recounts = {cause: [*map(self._recount_sampler, own_scopes)] for cause, own_scopes in scopes.items()}
-        outside = {
-            about: self._recount_sampler(scope)
-            for about, scope in OUTSIDE_RECOUNTS.items()
-            if any(self._changes(scope, unit) for unit in self._kinds_of_unit)
+        return SecondSampler(recounts, _find_undeclared(self._periods))
+
+    @cached_property
+    def _outside_readers(self) -> dict[EventSubject, Self]:
+        """The readers for each value of `about` that would change a unit."""
+        return {
+            about: replace(self, outside_recount=recount, _measurements={})
+            for about, recount in OUTSIDE_RECOUNTS.items()
+            if any(self._changes(recount_in(self.scope, recount), unit) for unit in self._kinds_of_unit)
         }
-        return SecondSampler(recounts, outside, _find_undeclared(self._periods))
+
+    def _read_with_outside_events(self, metric: Metric | RatioMetric) -> dict[EventSubject, MetricStats]:
+        """Return the readings of a metric with events without a flag, unless the flag file says what they are about."""
+        flagless = self.population.horizon.flagless_events
+        if not any(part.about is None and part.reads_any(flagless) for part in metric.parts):
+            return {}
+        return {about: reader._read_briefly(metric) for about, reader in self._outside_readers.items()}  # noqa: SLF001
+
+    def _read_briefly(self, metric: Metric | RatioMetric) -> MetricStats:
+        sampler, contrast = self._prepare_sampler(metric)
+        stats = MetricStats(sampler.pair(), contrast=contrast)
+        return stats if metric.role == "other" else self._with_subgroups(stats, sampler, metric)
 
     def _recount_sampler(self, scope: str) -> Callable[[Metric | RatioMetric], SamplePair]:
         return replace(self, scope=scope, _measurements={})._sample  # noqa: SLF001 - own class
@@ -194,6 +213,7 @@ class CandidateReader:
             overall=overall,
             provisional=so_far,
             second_readings=self._second_sampler.sample(sampler, metric) | with_history,
+            outside=self._read_with_outside_events(metric),
             contrast=contrast,
             coverage=coverage_of(self.population, cohort, metric, measured),
             trend=_read_trend(replace(sampler, undiluted=None), overall),
@@ -206,22 +226,27 @@ class CandidateReader:
             elapsed=measure_elapsed(sampler, metric),
         )
 
-        is_deciding = metric.role != "other"
         if metric.unit:
             arrivals = new_customers_per_unit(cohort, self._cohort())
             stats = replace(stats, customers=sum(map(len, cohort.units)), new_customers_per_unit=arrivals)
         if metric.role == "primary":
             stats = self._with_days(stats, metric, measured)
-        if is_deciding:
+        if metric.role != "other":
             final = self._sample_final_analysis(sampler, metric, stats.coverage)
             stats = replace(stats, final=final, early=sample_early_events(cohort, metric))
-        is_first_metric = metric is metrics_by_role(cohort.experiment.contract)[0]
-        if is_deciding or is_first_metric:
-            stats = replace(stats, segments=self._sample_segments(sampler, PHASE_SCOPE, metric.unit))
-        if is_deciding and not is_slow_conversion(metric):
+            return self._with_subgroups(stats, sampler, metric)
+        if metric is metrics_by_role(cohort.experiment.contract)[0]:
+            return replace(stats, segments=self._sample_segments(sampler, PHASE_SCOPE, metric.unit))
+        return stats
+
+    def _with_subgroups(self, stats: MetricStats, sampler: MetricSampler, metric: Metric | RatioMetric) -> MetricStats:
+        """Add the samples in which harm may hide: those of segments, of recent traffic, and over time."""
+        stats = replace(stats, segments=self._sample_segments(sampler, PHASE_SCOPE, metric.unit))
+        if not is_slow_conversion(metric):
             stats = self._with_recent_traffic(stats, metric)
-        if is_deciding and self.population.phase == "ab":
-            stats = replace(stats, over_time=TimeSampler(cohort, metric, [*map(self._measure, metric.parts)]).sample())
+        if self.population.phase == "ab":
+            over_time = TimeSampler(sampler.cohort, metric, [*map(self._measure, metric.parts)]).sample()
+            stats = replace(stats, over_time=over_time)
         return stats
 
     def _with_days(self, stats: MetricStats, metric: Metric | RatioMetric, measured: CohortMeasurement) -> MetricStats:
@@ -304,7 +329,10 @@ class CandidateReader:
         return replace(sampler, identified=count_identified(self._cohort(), metric.unit)) if metric.unit else sampler
 
     def _cohort(self, scope: str | None = None, unit: str | None = None) -> Cohort:
-        return self.population.cohort(self.candidate, scope or self.scope, unit)
+        scope = scope or self.scope
+        if self.outside_recount:
+            scope = recount_in(scope, self.outside_recount)
+        return self.population.cohort(self.candidate, scope, unit)
 
     def _recent_cohorts(self, unit: str | None) -> dict[str, Cohort]:
         return {scope: self._cohort(scope, unit) for scope in RECENT_SCOPES}

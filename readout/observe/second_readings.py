@@ -6,7 +6,6 @@ from functools import partial
 
 import numpy as np
 
-from contracts.flag_files.fields import EventSubject
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.traits import is_declared_optional, reads_yes_or_no
 from readout.observe.metrics.samples import MetricSampler
@@ -23,8 +22,6 @@ class SecondSampler:
 
     recounts: Mapping[str, Sequence[Callable[[Metric | RatioMetric], SamplePair]]]
     """For each cause, the functions that sample a metric in its recounts."""
-    outside: Mapping[EventSubject, Callable[[Metric | RatioMetric], SamplePair]]
-    """The same for each value of `about` that would change a unit."""
     undeclared_spans: Sequence[TimeSpan]
 
     def sample(self, sampler: MetricSampler, metric: Metric | RatioMetric) -> dict[str, list[SamplePair]]:
@@ -36,14 +33,7 @@ class SecondSampler:
             "scale": [*_sample_ratings(sampler, metric)],
             **{cause: [sample(metric) for sample in recounts] for cause, recounts in self.recounts.items()},
         }
-        if any(_may_have_outside_events(sampler, part) for part in metric.parts):
-            by_cause |= {f"outside: {about}": [sample(metric)] for about, sample in self.outside.items()}
         return {cause: pairs for cause, pairs in by_cause.items() if pairs}
-
-
-def _may_have_outside_events(sampler: MetricSampler, metric: Metric) -> bool:
-    """Return whether a metric has events without a flag, and the flag file does not say what they are about."""
-    return metric.about is None and metric.reads_any(sampler.cohort.horizon.flagless_events)
 
 
 def _sample_with_zeros(sampler: MetricSampler, metric: Metric | RatioMetric) -> Iterator[SamplePair]:

@@ -72,6 +72,30 @@ def test_harm_under_one_reading_is_asked_about_without_a_good_verdict(tmp_path, 
     assert (result.next_step, [question.text for question in result.questions]) == expected, said(result)
 
 
+@pytest.mark.parametrize("place", ["the last day", "plan pro", None])
+def test_harm_in_a_subgroup_under_one_reading_is_asked_about(tmp_path, place):
+    metrics = {"solved": SOLVED, "cancelled": CANCELLED | {"margin": "60%"}}
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["cancelled"], attributes=["plan"])
+    for day, unit, variation in play.units(0, 8, 2_400):
+        plan = "pro" if play.rng.random() < 0.08 else "free"
+        is_candidate = variation == "candidate"
+        play.call(day, unit, variation, 0.5 + 0.3 * is_candidate, ran={"attributes": {"plan": plan}})
+        is_harmed = is_candidate and {"the last day": day > 7, "plan pro": plan == "pro", None: False}[place]
+        if (draw := play.rng.random()) < (0.75 if is_harmed else 0.22):
+            play.send("outcomes", day + MINUTE, unit, None, event="cancelled", **MARK if draw > 0.2 else {})
+
+    result = play.read()
+    expected = ("continue", [QUESTION]) if place else ("expand", [])
+    assert (result.proposal, [question.text for question in result.questions]) == expected, said(result)
+    if place:
+        assert "(about: unit), the result is: worse on cancelled" in said(result)
+        assert place in result.questions[0].results[0]
+        for about, is_expanded in {"request": True, "unit": False}.items():
+            play.edit(metrics=metrics | {"cancelled": metrics["cancelled"] | {"about": about}})
+            answered = play.read()
+            assert (answered.proposal == "expand", [*answered.questions]) == (is_expanded, []), said(answered)
+
+
 def test_a_metric_with_only_marked_events_says_how_to_count_them(tmp_path):
     result = play_survey(tmp_path, loss=0, requests="a", **MARK).read()
     assert row(result, "extra").value is None

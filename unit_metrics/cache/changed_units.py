@@ -88,7 +88,7 @@ class ChangedUnits:
         timeless = replace(self.compute, query=without_times(query))
         first_scope, *_ = query.scopes.values()
         start = [span.since for span in first_scope[:1]]  # comparisons with other starts need files of their own
-        task = digest_of([self.part.identity, timeless, [*query.scopes], query.recounts, start])
+        task = digest_of([self.part.identity, timeless, [*query.scopes], [*query.recounts], start])
 
         # The kernel takes 30 ms for any number of units, so the changes of several chunks are computed together.
         pending: list[_Chunk] = []

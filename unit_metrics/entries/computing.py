@@ -1,13 +1,13 @@
 """Computes the entries of some units from all their calls and readings, and then their recounts. Pure.
 
-A *recount* gives the samples of a second reading: it counts the first scope under another assumption, such as that
-all bills are copies. Only the units that the assumption changes are computed again. They get further entries, which
-are only in the recount's scope. Each other unit's entry in the first scope joins that scope as it is.
+A *recount* gives the samples of a second reading: it counts a scope under another assumption, such as that all bills
+are copies. Only the units that the assumption changes are computed again. They get further entries, which are only
+in the recount's scope. Each other unit's entry joins that scope as it is.
 
 A unit's entries must not depend on other units, nor on the query's times in any other way than `changed_units` says.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
@@ -32,7 +32,7 @@ from unit_metrics.kernel.outages import OutageIntervals
 from unit_metrics.kernel.ranges import sort_by_unit
 from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.rows.chunks import has_unit, mark_duplicates, with_columns
-from unit_metrics.rows.entry_query import BILL_RECOUNTS, OUTSIDE_RECOUNTS, EntryQuery
+from unit_metrics.rows.entry_query import BILL_RECOUNTS, OUTSIDE_RECOUNTS, EntryQuery, recount_in
 from unit_metrics.rows.outside_readings import OutsideReadings
 from unit_metrics.rows.reading_rows import ReadingConverter
 from unit_metrics.rows.updates import select_updates
@@ -115,13 +115,14 @@ class EntryComputer:
                 )
 
     def _recount_outside(self, calls: pa.Table, outside: OutsideReadings) -> Iterator[_Recount]:
-        for about, scope in OUTSIDE_RECOUNTS.items():
+        for about, recount in OUTSIDE_RECOUNTS.items():
             if len(units := outside.changed_units(about)):
                 own_calls, own_readings = (
                     rows.filter(has_unit(rows, units)) for rows in (calls, outside.counted(about))
                 )
                 own_readings = own_readings.filter(~mark_duplicates(own_readings, self._window.maximum))
-                yield _Recount([scope], units, self._count(_in_first_scope(own_calls), own_readings).entries)
+                scopes = [recount_in(scope, recount) for scope in self.query.scopes]
+                yield _Recount(scopes, units, self._count(own_calls, own_readings).entries)
 
     def _recount_without(
         self, calls: pa.Table, readings: pa.Table, scope: str, spans: Sequence[TimeSpan]
@@ -137,15 +138,18 @@ class EntryComputer:
 
     def _combine(self, entries: pa.Table, recounts: Sequence[_Recount]) -> pa.Table:
         """Return all entries, with the bits of the recounts after those of the other scopes."""
-        bits = {scope: 1 << bit for bit, scope in enumerate(self.query.recounts, len(self.query.scopes))}
-        scopes = entries["scopes"].to_numpy().astype(np.int64)
-        scopes |= (scopes & 1) * sum(bits.values())
+        bits, counted_scope = self.query.scope_bits, self.query.recounts
 
+        def bits_of(names: Collection[str], own_entries: pa.Table) -> Integers:
+            """Return the bits of these recounts, for the entries that are in the scopes which they count."""
+            own = own_entries["scopes"].to_numpy().astype(np.int64)
+            return np.asarray(sum((own >> bits[counted_scope[name]] & 1) << bits[name] for name in names))
+
+        scopes = entries["scopes"].to_numpy() | bits_of(counted_scope, entries)
         further = []
         for recount in recounts:
-            own_bits = sum(bits[scope] for scope in recount.scopes)
-            scopes[has_unit(entries, recount.units)] &= ~own_bits
-            further.append(with_columns(recount.entries, scopes=np.full(len(recount.entries), own_bits)))
+            scopes[has_unit(entries, recount.units)] &= ~sum(1 << bits[scope] for scope in recount.scopes)
+            further.append(with_columns(recount.entries, scopes=bits_of(recount.scopes, recount.entries)))
         return pa.concat_tables([with_columns(entries, scopes=scopes), *further], promote_options="default")
 
     @property

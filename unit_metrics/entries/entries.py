@@ -57,9 +57,9 @@ class EntryTable:
         row_of_entry = np.empty(len(order), np.int32)
         row_of_entry[order] = np.arange(len(order))
 
-        bits = {scope: bit for bit, scope in enumerate([*layout.query.scopes, *layout.query.recounts])}
-        for scope in layout.query.recounts:
-            if not ((scopes >> bits[scope] ^ scopes) & 1).any():
+        bits = layout.query.scope_bits
+        for scope, counted_scope in layout.query.recounts.items():
+            if not ((scopes >> bits[scope] ^ scopes >> bits[counted_scope]) & 1).any():
                 del bits[scope]
 
         members = {}
@@ -77,9 +77,9 @@ class EntryTable:
 
     def group(self, variation: str, scope: str) -> UnitGroup:
         """Return the units that entered a scope in a variation."""
-        first_scope, *_ = self.layout.query.scopes
-        is_unchanged = scope in self.layout.query.recounts and (variation, scope) not in self.members
-        rows = self.members[variation, first_scope if is_unchanged else scope]
+        if (variation, scope) not in self.members:  # a recount that changes nothing
+            scope = self.layout.query.recounts[scope]
+        rows = self.members[variation, scope]
         return UnitGroup(self, variation, rows if isinstance(rows, slice) else rows.astype(np.int64))
 
 

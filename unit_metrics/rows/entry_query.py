@@ -21,7 +21,14 @@ BILL_RECOUNTS: Final = {BillRule.COPIES: "bills as copies", BillRule.FURTHER_CAL
 """The scopes in which doubted bills follow another rule."""
 
 OUTSIDE_RECOUNTS: Final[Mapping[EventSubject, str]] = {"unit": "with outside events", "request": "no outside events"}
-"""The scopes in which each metric without an `about` has one of its values; see `kernel.outside_events`."""
+"""The recounts in which each metric without an `about` has one of its values; see `kernel.outside_events`.
+
+They can hide harm in recent traffic too, so each scope has them, under the name of `recount_in`.
+"""
+
+
+def recount_in(scope: str, recount: str) -> str:
+    return f"{scope}, {recount}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,16 +63,23 @@ class EntryQuery:
     grows_until: Instant = ALL_TIME.until
     """From this time on, only events within a metric's `minimumWindow` count."""
     with_recounts: bool = False
-    """Whether the first scope is also counted in the other ways of `recounts`."""
+    """Whether units are also counted in the other ways of `recounts`."""
     outages: Mapping[str, Sequence[TimeSpan]] = field(default_factory=dict)
     """Further recounts by name. Each leaves its times out of all variations, like the state `offline`."""
 
     @property
-    def recounts(self) -> list[str]:
-        """The names of the scopes that have the units of the first scope, counted in another way."""
+    def recounts(self) -> dict[str, str]:
+        """The names of the scopes that count the units of another scope in another way, each with that scope."""
         if not self.with_recounts:
-            return []
-        return [*ID_RECOUNTS, *BILL_RECOUNTS.values(), *OUTSIDE_RECOUNTS.values(), *self.outages]
+            return {}
+        of_first = dict.fromkeys([*ID_RECOUNTS, *BILL_RECOUNTS.values(), *self.outages], next(iter(self.scopes)))
+        of_each = {recount_in(scope, name): scope for scope in self.scopes for name in OUTSIDE_RECOUNTS.values()}
+        return of_first | of_each
+
+    @property
+    def scope_bits(self) -> dict[str, int]:
+        """The number of each scope's bit in the entries' column `scopes`. Recounts follow the other scopes."""
+        return {scope: bit for bit, scope in enumerate([*self.scopes, *self.recounts])}
 
     @property
     def in_column_order(self) -> Self:

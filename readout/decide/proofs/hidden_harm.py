@@ -1,8 +1,9 @@
 """Finds harm that the overall result hides: in segments, in recent traffic and its segments, or in later visits."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import chain
 from typing import Final, NamedTuple
 
 from contracts.flags import Metric, RatioMetric
@@ -20,7 +21,9 @@ from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.over_time import name_later_visits
 from readout.decide.proofs.answers import unusable_metric
 from readout.decide.proofs.model_calls import UNANSWERED
+from readout.decide.questions import objection_of
 from readout.decide.rows import effect_row
+from readout.decide.second_readings.outside_events import OutsideEvents
 from readout.decide.verdicts import MetricVerdict, judge
 from readout.observed import RECENT_SEGMENTS, MetricStats, SamplePair, SegmentSamples
 from readout.result import GOOD_VERDICTS, HarmRow, HiddenHarmKind
@@ -64,17 +67,11 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
 
     recent_objections: list[ReleaseObjection] = []
     for metric in assessment.deciding_metrics:
-        is_worse = assessment.verdict(metric) == "worse"
-        stats = assessment.stats.metrics[metric.name]
-        recent = None if is_worse else _recent_objection(assessment, metric, stats)
-        is_worse_lately = is_worse or recent is not None
-        yield from _SegmentCheck(assessment, metric, is_worse, is_worse_lately).objections()
-        if recent:
-            recent_objections.append(recent)
-
-        is_stopped = is_worse or (recent is not None and recent.stops_rollout)
-        if not is_stopped and (later := _later_visits_objection(assessment, metric)):
-            recent_objections.append(later)
+        in_segments, over_time = _find_harm(assessment, metric)
+        yield from in_segments
+        recent_objections += over_time
+        if not (in_segments or over_time):
+            recent_objections += _ask_about_outside_events(assessment, metric)
     yield from recent_objections
 
     calls = assessment.stats.calls
@@ -82,6 +79,34 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
         is_worse = judge(rate, MetricStats(stats.overall), _recent_criteria(assessment)).name == "worse"
         if not is_worse and (recent := _recent_objection(assessment, rate, stats)):
             yield recent
+
+
+def _find_harm(
+    assessment: CandidateAssessment, metric: Metric | RatioMetric
+) -> tuple[list[ReleaseObjection], list[ReleaseObjection]]:
+    """Return a metric's objections about segments, and those about recent traffic and later visits."""
+    is_worse = assessment.verdict(metric) == "worse"
+    recent = None if is_worse else _recent_objection(assessment, metric, assessment.stats.metrics[metric.name])
+    in_segments = _SegmentCheck(assessment, metric, is_worse, is_worse or recent is not None).objections()
+
+    is_stopped = is_worse or (recent is not None and recent.stops_rollout)
+    later = None if is_stopped else _later_visits_objection(assessment, metric)
+    return [*in_segments], [*filter(None, [recent, later])]
+
+
+def _ask_about_outside_events(
+    assessment: CandidateAssessment, metric: Metric | RatioMetric
+) -> Iterator[ReleaseObjection]:
+    """Ask what a metric's events are about, if one answer would show harm that no question names yet."""
+    verdict = assessment.verdicts[metric.name]
+    if verdict.name == "worse" or isinstance(verdict.withheld_by, OutsideEvents):
+        return
+    stats = assessment.stats.metrics[metric.name]
+    for reading in OutsideEvents.find(assessment.comparison_context, metric, stats):
+        answered = assessment.with_stats(metric, replace(stats.outside[reading.about], coverage=stats.coverage))
+        if harm := next(chain(*_find_harm(answered, metric)), None):
+            yield objection_of(reading.question, f"the result is: {harm.clause}", [metric.name])
+            return
 
 
 def find_harmed_span(

@@ -18,7 +18,7 @@ from readout.observed import MetricStats
 def find_readings(context: ComparisonContext, metric: Metric | RatioMetric, stats: MetricStats) -> list[SecondReading]:
     """Return a metric's second readings, without those that a person has rejected with `evidence signals ack`."""
     kinds = SecondReading.__subclasses__()
-    if unread := {key.partition(":")[0] for key in stats.second_readings} - {kind.cause for kind in kinds}:
+    if unread := stats.second_readings.keys() - {kind.cause for kind in kinds}:
         raise AssertionError(f"no second reading has the cause {min(unread)}, so its samples would hold nothing")
     readings = (reading for kind in kinds for reading in kind.find(context, metric, stats))
     return [reading for reading in readings if not context.is_acknowledged(reading.question)]

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Self, get_args
+from typing import Self
 
 from contracts.flag_files.fields import EventSubject
 from contracts.flags import Metric, RatioMetric
@@ -28,9 +28,7 @@ class OutsideEvents(SecondReading):
 
     @classmethod
     def find(cls, context: ComparisonContext, metric: Metric | RatioMetric, stats: MetricStats) -> Iterator[Self]:
-        for about in get_args(EventSubject):
-            for pair in stats.second_readings.get(f"{cls.cause}: {about}", ()):
-                yield cls(context, metric, stats, pair, about)
+        return (cls(context, metric, stats, other.overall, about) for about, other in stats.outside.items())
 
     @property
     def question(self) -> Question:
