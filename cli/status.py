@@ -19,7 +19,7 @@ from cli.console import ExitCode, JsonOption, print_result, print_table
 from contracts.errors import SettingsError
 from contracts.text.formatting import count_of, duration
 from contracts.text.one_line import safe_text, shorten
-from contracts.times import format_time, to_microseconds
+from contracts.times import format_minute, to_microseconds
 from operations.status import PipelineStatus, read_status
 from runtime.clock import Clock
 from runtime.settings import Settings, load
@@ -252,7 +252,7 @@ def _progress_table(status: PipelineStatus) -> Table:
         "": f"{held:,} of them in or behind an open transaction" if held else "",
         "relay": _describe_relay(status),
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
-        "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
+        "windows closed": "" if closed is None else f"up to {format_minute(closed)} UTC",
         "next close": _describe_waits(status),
         "unconfirmed time": _describe_unconfirmed_time(status),
         "flags guarded through": "nothing guards the flags" if status.is_batch else _describe_guards(status),

@@ -151,6 +151,7 @@ class ListedCall(BaseModel):
 
 
 ListedCalls = Annotated[list[ListedCall], Field(max_length=MAX_LISTED_CALLS)]
+CALL_KEYS: Final = frozenset(field.alias for field in ListedCall.model_fields.values())
 
 
 class _Event(BaseModel):

@@ -150,6 +150,11 @@ def to_microseconds(time: datetime) -> Instant:
     return (time - _EPOCH) // timedelta(microseconds=1)
 
 
+def format_minute(microseconds: Instant) -> str:
+    """Return a time in UTC for people, such as `2026-06-07 10:16`."""
+    return format_time(microseconds)[:16].replace("T", " ")
+
+
 def format_time(microseconds: Instant, timespec: Literal["milliseconds", "microseconds"] = "milliseconds") -> str:
     """Return the time as RFC 3339 in UTC, truncated, and clamped to the years 1970 to 9999."""
     seconds, fraction = divmod(max(0, min(microseconds, MAX_TIME)), 1_000_000)

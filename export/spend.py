@@ -8,8 +8,8 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.durations import Instant
-from contracts.times import to_datetime
+from contracts.durations import DAY, Instant
+from export.destination.layout import folder_of_day
 from export.destination.table import Table
 
 MAX_MODELS: Final = 20
@@ -29,7 +29,7 @@ class TodaysSpend:
     def update(self, calls: Table, now: Instant) -> None:
         """Read today's files. Raises StorageUnavailable."""
         known = self._by_file or {}
-        files = [(key, file.digest) for key, file in calls.files().items() if key.startswith(_folder_of(now))]
+        files = [(key, file.digest) for key, file in calls.files().items() if key.startswith(folder_of_day(now // DAY))]
         self._by_file = {
             (key, digest): known[key, digest] if digest and (key, digest) in known else _add_up(calls.read(key))
             for key, digest in files
@@ -41,17 +41,13 @@ class TodaysSpend:
             return {}
         spend = Counter[str | None]()
         for (key, _), of_file in by_file.items():
-            if key.startswith(_folder_of(now)):
+            if key.startswith(folder_of_day(now // DAY)):
                 spend.update(of_file)
 
         others = spend.pop(None, 0) + spend.pop(OTHER_MODELS, 0)
         ranked = spend.most_common()
         dearest = {str(model): float(cost) for model, cost in ranked[:MAX_MODELS]}
         return dearest | {OTHER_MODELS: others + sum(cost for _, cost in ranked[MAX_MODELS:])}
-
-
-def _folder_of(now: Instant) -> str:
-    return f"{to_datetime(now):dt=%Y-%m-%d}/"
 
 
 def _add_up(content: bytes | None) -> _Spend:

@@ -15,9 +15,11 @@ _OWN_ATTRIBUTES: Final = {
 """The texts that these outcomes can carry only as attributes. They describe no user."""
 
 
-def is_own_attribute(event: str | None, name: str) -> bool:
-    """Return whether an attribute is a part of an outcome's format, so that no list drops it."""
-    return name in _OWN_ATTRIBUTES.get(event or "", ())
+def is_kept_unlisted(named_fields: Collection[str], kind: str, event: str | None, name: str) -> bool:
+    """Return whether no list drops an event's attribute: a metric's `where` names it, or it is a part of the format."""
+    if kind == "exposure":
+        return False
+    return name in named_fields or (kind == "outcome" and name in _OWN_ATTRIBUTES.get(event or "", ()))
 
 
 def kept_without_flag(contracts: Collection[Contract]) -> frozenset[str] | None:

@@ -20,7 +20,7 @@ from pydantic import ConfigDict, TypeAdapter, ValidationError
 from pydantic_core import from_json
 
 from contracts.durations import Instant
-from contracts.events import MODELS, Event, ListedCall, ListedCalls, Outcome
+from contracts.events import CALL_KEYS, MODELS, Event, ListedCalls, Outcome
 from contracts.times import UNSET_TIMES, epoch_time, format_time
 from contracts.wire.kinds import Kind
 from contracts.wire.limits import MAX_LISTED_CALLS, MAX_NAME_LENGTH, MAX_NUMBER
@@ -43,7 +43,6 @@ _MAX_EXACT_INT: Final = 2**53  # doubles skip whole numbers beyond it
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 _YES_OR_NO: Final = {"": None, "1": True, "0": False, **_BOOLEANS}
-_CALL_KEYS: Final = frozenset(info.alias for info in ListedCall.model_fields.values())
 _LISTED_CALLS: Final = TypeAdapter[ListedCalls | None](ListedCalls | None, config=ConfigDict(defer_build=True))
 
 
@@ -329,9 +328,9 @@ def _read_listed_calls(value: Json, odd: list[OddField]) -> Json:
     The outcome's totals then stand, so no cost is lost.
     """
     if isinstance(value, list) and all(isinstance(call, dict) for call in value):
-        unknown = {key for call in value for key in call} - _CALL_KEYS
+        unknown = {key for call in value for key in call} - CALL_KEYS
         odd += [OddField(f"{CALLS_FIELD}.{key}", "not a field of listed calls") for key in sorted(unknown)]
-        value = [{key: part for key, part in call.items() if key in _CALL_KEYS} for call in value]
+        value = [{key: part for key, part in call.items() if key in CALL_KEYS} for call in value]
     try:
         _LISTED_CALLS.validate_python(value, strict=True)
     except ValidationError:

@@ -25,9 +25,13 @@ def key_of_hour(hour: int) -> str:
     return f"{to_datetime(hour * HOUR):dt=%Y-%m-%d/%H}"
 
 
+def folder_of_day(day: int) -> str:
+    return f"{to_datetime(day * DAY):dt=%Y-%m-%d}/"
+
+
 @cache
 def key_of_day(day: int) -> str:
-    return f"{to_datetime(day * DAY):dt=%Y-%m-%d}/{WHOLE_DAY}"
+    return folder_of_day(day) + WHOLE_DAY
 
 
 @cache

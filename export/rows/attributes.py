@@ -10,7 +10,7 @@ from functools import cached_property
 
 import pyarrow as pa
 
-from contracts.flag_files.kept_attributes import is_own_attribute, kept_without_flag
+from contracts.flag_files.kept_attributes import is_kept_unlisted, kept_without_flag
 from contracts.flags import Contract
 from contracts.wire.markers import UNASSIGNED_ATTRIBUTE
 from sinks.formats.arrays import DictionaryColumn, list_offsets, map_entries
@@ -44,10 +44,8 @@ class AttributeFilter:
         versions = DictionaryColumn.encode(rows["contract_version"]).take(row)
         is_kept = versions.zip_with(DictionaryColumn.encode(names)).where(self._is_listed)
         if "kind" in rows.column_names:
-            is_result = DictionaryColumn.encode(rows["kind"]).where("exposure".__ne__)[row]
-            is_kept |= is_result & versions.zip_with(DictionaryColumn.encode(names)).where(self._is_named)
-            events = DictionaryColumn.encode(rows["event"]).take(row)
-            is_kept |= is_result & events.zip_with(DictionaryColumn.encode(names)).where(is_own_attribute)
+            kinds, events = (DictionaryColumn.encode(rows[column]).take(row) for column in ("kind", "event"))
+            is_kept |= versions.zip_with(kinds, events, DictionaryColumn.encode(names)).where(self._is_kept_unlisted)
         if is_kept.all():
             return rows
 
@@ -59,9 +57,8 @@ class AttributeFilter:
         listed = self.without_flag if version is None else self._listed.get(version)
         return listed is None or name in listed or name == UNASSIGNED_ATTRIBUTE
 
-    def _is_named(self, version: str | None, name: str) -> bool:
-        """Return whether a metric's `where` names a text of outcomes or guardrails, which is stored as an attribute."""
-        return name in self._named.get(version, ())
+    def _is_kept_unlisted(self, version: str | None, kind: str, event: str | None, name: str) -> bool:
+        return is_kept_unlisted(self._named.get(version, ()), kind, event, name)
 
     @cached_property
     def _listed(self) -> Mapping[str, Names]:

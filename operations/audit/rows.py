@@ -9,7 +9,7 @@ from typing import Any, Final, assert_never
 
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.durations import Duration, Instant
-from contracts.events import ListedCall
+from contracts.events import CALL_KEYS
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
@@ -98,10 +98,9 @@ def is_rewritten_record(value: str, row: TableRow) -> bool:
 
 def has_unknown_call_key(value: bytes) -> bool:
     """Return whether a record's listed calls have an unknown key. Workers up to 0.17.0 have ignored such a list."""
-    known = {field.alias for field in ListedCall.model_fields.values()}
     try:
         calls = json.loads(strip_registry_framing(value) or value)[CALLS_FIELD]
-        return any(call.keys() - known for call in calls)
+        return any(call.keys() - CALL_KEYS for call in calls)
     except ValueError, KeyError:
         return False
 

@@ -15,7 +15,7 @@ from contracts.flag_files.model_names import model_name_fix
 from contracts.metrics.traits import PRICE_FIX
 from contracts.text.formatting import count_of, noun_for, verb_for
 from contracts.text.one_line import safe_text
-from contracts.times import format_time
+from contracts.times import format_minute
 from operations.doctor.sample import TopicsSample
 
 MIN_FAULTY_RECORDS: Final = 5
@@ -194,7 +194,7 @@ def _describe_sample(sample: TopicsSample) -> str:
     sent = [event.record_time for topic in sample.topics for event in topic.events]
     if not sent:
         return f"{counts}."
-    first, last = (format_time(time)[:16].replace("T", " ") for time in (min(sent), max(sent)))
+    first, last = format_minute(min(sent)), format_minute(max(sent))
     return f"{counts}, sent from {first} to {last} UTC."
 
 

@@ -17,7 +17,7 @@ from pydantic_core import from_json
 
 from contracts.durations import DAY, HOUR, Instant
 from contracts.flags import Contract, ContractBook
-from contracts.times import format_time
+from contracts.times import format_minute
 from contracts.wire.forms import OddField, OddText
 from contracts.wire.spellings import is_same_field
 from pipeline.guard.signal_publisher import SignalPublisher
@@ -220,7 +220,7 @@ def _warn(
     where = f" of {' and '.join(lost)}" if has_values_elsewhere and "" not in lost else ""
     form = next(iter(lost.values())).form
     summary = (
-        f"since {format_time(since)[:16].replace('T', ' ')} UTC, the field {field.name} in {field.event}{where} "
+        f"since {format_minute(since)} UTC, the field {field.name} in {field.event}{where} "
         f"is {form}, not a number or boolean, so there are no values for {' and '.join(metrics)}"
     )
     numbers = {"events": sum(len(streak.times) for streak in lost.values()), UNREADABLE: 1}

@@ -202,11 +202,11 @@ def _write_events_and_facts(
         is_versioned[event] = has_version(rows)
 
         values = rows["values"].combine_chunks()
-        names = DictionaryColumn.encode(rows["kind"]).zip_with(DictionaryColumn.encode(rows["event"]))
+        kinds, names = (DictionaryColumn.encode(rows[column]) for column in ("kind", "event"))
         computed = {
             "fact_variation": variation.take(fact).map_to_strings(),
             "window_start": pa.array(start[fact], TIMESTAMP),
-            "attributes": kept_attributes(events.contract.take(event), rows["attributes"], names),
+            "attributes": kept_attributes(events.contract.take(event), rows["attributes"], kinds, names),
             "mismatched": pa.array(is_mismatched),
             # An empty map instead of null.
             "values": pa.MapArray.from_arrays(values.offsets, values.keys, values.items),

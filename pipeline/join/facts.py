@@ -11,9 +11,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.events import TOOL_EVENT
 from contracts.fates import MARKS, Mark
-from contracts.flag_files.kept_attributes import is_own_attribute
+from contracts.flag_files.kept_attributes import is_kept_unlisted
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract
 from contracts.wire.columns import TIMESTAMP
 from pipeline.join.metrics import OUTCOME_COLUMNS, FactMetrics
@@ -155,22 +154,17 @@ def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> Dict
     return DictionaryColumn(np.searchsorted(changes, time, "right") - 1, changes)
 
 
-def kept_attributes(
-    contract: DictionaryColumn, attributes: pa.ChunkedArray, results: DictionaryColumn | None = None
-) -> pa.MapArray:
+def kept_attributes(contract: DictionaryColumn, attributes: pa.ChunkedArray, *labels: DictionaryColumn) -> pa.MapArray:
     """Filter each row's attributes to the names that its contract lists. A contract without a list keeps them all.
 
-    Outcomes and guardrails also keep the fields that `where` conditions use, and a tool's outcome keeps its name and
-    error. `results` has the kind and the name of each row.
+    Events keep some unlisted names too. For them, the `labels` are each row's kind and its event name.
     """
     keys, values, row = map_entries(attributes)
-    named = contract.take(row).zip_with(DictionaryColumn.encode(keys))
-    keep = named.where(lambda contract, key: contract.attributes is None or key in contract.attributes)
-    if results is not None and not keep.all():
-        is_result = results.where(lambda kind, _: kind != "exposure")[row]
-        keep |= is_result & named.where(lambda contract, key: key in contract.named_fields)
-        is_tool = results.where(lambda kind, event: (kind, event) == ("outcome", TOOL_EVENT))[row]
-        keep |= is_tool & named.where(lambda _, key: is_own_attribute(TOOL_EVENT, key))
+    contracts, names = contract.take(row), DictionaryColumn.encode(keys)
+    keep = contracts.zip_with(names).where(lambda own, name: own.attributes is None or name in own.attributes)
+    if labels and not keep.all():
+        entries = contracts.zip_with(*(label.take(row) for label in labels), names)
+        keep |= entries.where(lambda own, kind, event, name: is_kept_unlisted(own.named_fields, kind, event, name))
     kept_keys = keys.filter(pa.array(keep))
     kept_values = values.filter(pa.array(keep))
     return pa.MapArray.from_arrays(list_offsets(row[keep], len(attributes)), kept_keys, kept_values)

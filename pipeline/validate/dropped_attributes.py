@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.events import HEARTBEAT_EVENT
-from contracts.flag_files.kept_attributes import is_own_attribute, kept_without_flag, line_that_keeps
+from contracts.flag_files.kept_attributes import is_kept_unlisted, kept_without_flag, line_that_keeps
 from contracts.flags import ContractBook
 from contracts.text.one_line import safe_text
 from contracts.wire.columns import Kind
@@ -39,13 +39,11 @@ def find_dropped(book: ContractBook, kind: Kind, events: pa.RecordBatch) -> set[
     without_flag = kept_without_flag(book.flags.values())
 
     def is_kept(flag_key: str | None, event: str, name: str) -> bool:
-        is_own = event == HEARTBEAT_EVENT or is_own_attribute(event, name)  # only the responder reads heartbeats
-        if name == UNASSIGNED_ATTRIBUTE or (kind == "outcome" and is_own):
-            return True
-        if (contract := book.flags.get(flag_key or "")) is None:
-            return without_flag is None or name in without_flag
-        is_named = kind != "exposure" and name in contract.named_fields
-        return contract.attributes is None or name in contract.attributes or is_named
+        if name == UNASSIGNED_ATTRIBUTE or (kind, event) == ("outcome", HEARTBEAT_EVENT):
+            return True  # only the responder reads heartbeats
+        contract = book.flags.get(flag_key or "")
+        listed, named = (contract.attributes, contract.named_fields) if contract else (without_flag, frozenset())
+        return listed is None or name in listed or is_kept_unlisted(named, kind, event, name)
 
     sent = (entries.values[code] for code in np.unique(entries.codes).tolist())
     return {DroppedAttribute(flag or "", name) for flag, event, name in sent if not is_kept(flag, event, name)}

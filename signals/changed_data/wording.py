@@ -2,20 +2,17 @@
 
 import shlex
 from collections.abc import Iterator
-from typing import Final
 
-from contracts.durations import HOUR, Instant
+from contracts.durations import HOUR, SECOND, Instant
 from contracts.flag_files.exclusions import AttributeValue, write_entry
 from contracts.metrics.request_fields import COST_FIELD
 from contracts.text.formatting import amount, share
 from contracts.text.one_line import safe_text
-from contracts.times import format_time
+from contracts.times import format_minute, format_time
 from contracts.wire.spellings import call_field
 from signals.changed_data.change import DataChange
 from signals.changed_data.watch import DataWatch, WatchedField
 from signals.signal import BEFORE_REPAIR
-
-_SECOND: Final = 1_000_000
 
 
 def summarise_change(watch: DataWatch, change: DataChange) -> str:
@@ -26,7 +23,7 @@ def summarise_change(watch: DataWatch, change: DataChange) -> str:
 
 def describe_change(change: DataChange) -> str:
     """Return a sentence without its capital letter and its full stop."""
-    since, until = map(_write_minute, change.span)
+    since, until = map(format_minute, change.span)
     when = f"from {since} to {until} UTC" if change.is_over else f"since {since} UTC"
     event = change.source.title + (f" of {' and '.join(change.variations)}" if change.variations else "")
     some = "some " if change.is_mixed else ""
@@ -115,15 +112,11 @@ def _select_scaled(watch: DataWatch, change: DataChange) -> Iterator[str]:
 
     since, until = change.span
     yield from ("--since", _write_second(since))
-    yield from ("--until", _write_second(until + _SECOND - 1) if change.is_over else "TIME_OF_THE_FIX")
+    yield from ("--until", _write_second(until + SECOND - 1) if change.is_over else "TIME_OF_THE_FIX")
 
 
 def _option(name: str, value: str) -> list[str]:
     return [f"--{name}={value}"] if value.startswith("-") else [f"--{name}", value]
-
-
-def _write_minute(time: Instant) -> str:
-    return format_time(time)[:16].replace("T", " ")
 
 
 def _write_second(time: Instant) -> str:
