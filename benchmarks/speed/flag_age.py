@@ -6,7 +6,6 @@ python -m benchmarks.speed.flag_age [--weeks 2 52] [--users 5000] [--minutes 4] 
 
 import argparse
 import os
-import re
 import shutil
 import time
 from collections.abc import Mapping, Sequence
@@ -16,16 +15,14 @@ from tempfile import TemporaryDirectory
 from typing import Final
 from urllib.request import urlopen
 
+from benchmarks.harness.buckets import BucketMeter, copy_in_bucket
 from benchmarks.harness.testbed import Usage, run_evidence, running, start_testbed
 from benchmarks.workloads.weekly_releases import FLAG, AgingFlag
 from contracts.wire.columns import KINDS
-from sinks.storage import open_storage, parallel_map
-from tests.support.lake.object_stores import Minio, minio_server
 from tests.support.ports import free_port
 
 _REQUESTS_PER_S: Final = 20
 _EXIT_CODES: Final = (0, 6, 7)  # `release wait` may need a person, or time out
-_METRICS_CACHE_S: Final = 11
 
 Commands = Mapping[str, Sequence[str]]
 
@@ -118,34 +115,14 @@ def measure_live(flag: AgingFlag, minutes: float) -> None:
 
 def measure_bucket(flag: AgingFlag) -> None:
     """Copy the lake to a bucket, and count each command's requests and downloaded bytes."""
-    lake = Path(flag.settings["EVIDENCE_LAKE"])
-    with TemporaryDirectory() as folder, minio_server(Path(folder)) as minio:
-        os.environ.update(minio.environment)
-        bucket = open_storage(minio.lake)
-        files = [file for file in lake.rglob("*") if file.is_file()]
-        parallel_map(lambda file: bucket.replace(str(file.relative_to(lake)), file), files)
+    with copy_in_bucket(Path(flag.settings["EVIDENCE_LAKE"])) as minio:
         on_bucket = replace(flag, settings={**flag.settings, "EVIDENCE_LAKE": minio.lake})
         on_bucket.work()
 
-        before = _bucket_totals(minio)
+        meter = BucketMeter(minio)
         for title, arguments in everyday_commands(flag).items():
             _run(on_bucket.settings, arguments)
-            after = _bucket_totals(minio)
-            requests, sent = (now - earlier for now, earlier in zip(after, before, strict=True))
-            print(f"  {title:18} {requests:7,.0f} requests {sent / 1e6:6.1f} MB from the bucket", flush=True)
-            before = after
-
-
-def _bucket_totals(minio: Minio) -> tuple[float, float]:
-    """Return the number of requests so far, and the bytes sent."""
-    time.sleep(_METRICS_CACHE_S)
-    with urlopen(f"{minio.endpoint}/minio/v2/metrics/cluster") as answer:  # noqa: S310 - our own server
-        page = answer.read().decode()
-    requests, sent = (
-        sum(map(float, re.findall(rf"^minio_s3_{name}\S* (\S+)$", page, re.MULTILINE)))
-        for name in ("requests_total", "traffic_sent_bytes")
-    )
-    return requests, sent
+            print(f"  {title:18} {meter.read()}", flush=True)
 
 
 def _run(settings: Mapping[str, str], arguments: Sequence[str]) -> Usage:
