@@ -34,7 +34,7 @@ from tests.support.pipeline.lab import TOPICS, new_partition
 from tests.support.readout.ramp import nearly
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, metric
 
-pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 SEEDS = range(int(os.environ.get("HYPOTHESIS_EXAMPLES", "20")) // 10)
 EVENT_ROWS = f"SELECT ({', '.join(map(quote_identifier, EVENTS.schema.names))})::TEXT FROM events_once ORDER BY 1"
