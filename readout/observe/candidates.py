@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
-from itertools import starmap
+from itertools import product, starmap
 from typing import Final, Self
 
 import numpy as np
@@ -150,11 +150,12 @@ class CandidateReader:
 
     @cached_property
     def _outside_readers(self) -> dict[EventSubject, Self]:
-        """The readers for each value of `about` that would change a unit."""
+        """The readers for each value of `about` that would change a unit, in the compared phase or lately."""
+        cohorts = [*product([self.scope, *RECENT_SCOPES], self._kinds_of_unit)]
         return {
             about: replace(self, outside_recount=recount, _measurements={})
             for about, recount in OUTSIDE_RECOUNTS.items()
-            if any(self._changes(recount_in(self.scope, recount), unit) for unit in self._kinds_of_unit)
+            if any(self._changes(recount_in(scope, recount), unit) for scope, unit in cohorts)
         }
 
     def _read_with_outside_events(self, metric: Metric | RatioMetric) -> dict[EventSubject, MetricStats]:

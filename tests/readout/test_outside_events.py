@@ -96,6 +96,21 @@ def test_harm_in_a_subgroup_under_one_reading_is_asked_about(tmp_path, place):
             assert (answered.proposal == "expand", [*answered.questions]) == (is_expanded, []), said(answered)
 
 
+@pytest.mark.parametrize(("rate", "questions"), [(0.75, [QUESTION]), (0.22, [])], ids=["harmed", "healthy"])
+def test_marked_events_that_begin_after_the_test_count_for_recent_traffic(tmp_path, rate, questions):
+    metrics = {"solved": SOLVED, "cancelled": CANCELLED | {"margin": "60%"}}
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 8)], metrics=metrics, guardrailMetrics=["cancelled"])
+    for day, unit, variation in play.units(0, 10, 1_500):
+        is_candidate = variation == "candidate"
+        play.call(day, unit, variation, 0.5 + 0.3 * is_candidate)
+        if (draw := play.rng.random()) < (0.2 if day < 8.1 else rate if is_candidate else 0.22):
+            play.send("outcomes", day + MINUTE, unit, None, event="cancelled", **MARK if draw > 0.2 else {})
+
+    result = play.read()
+    assert [question.text for question in result.questions] == questions, said(result)
+    assert (result.next_step == "make_default") == (not questions)
+
+
 def test_a_metric_with_only_marked_events_says_how_to_count_them(tmp_path):
     result = play_survey(tmp_path, loss=0, requests="a", **MARK).read()
     assert row(result, "extra").value is None
