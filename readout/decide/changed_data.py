@@ -22,11 +22,11 @@ _SAMPLING_MARGIN: Final = timedelta(hours=1)
 def find_open_changes(context: ComparisonContext) -> list[ObservedChange]:
     """Return the changes in control or the candidate that nobody has acknowledged. One that recurs is listed once."""
     answers = [(answer.subjects, to_microseconds(answer.at)) for answer in context.observed.acknowledged]
-    recurrences = defaultdict[tuple[str, tuple[str, ...]], list[ObservedChange]](list)
+    recurrences = defaultdict[tuple[object, ...], list[ObservedChange]](list)
     for change in context.observed.data_changes:
         is_answered = is_confirmed(change.subject, to_microseconds(to_second(change.answered_since)), answers)
         if not is_answered and (not change.variations or {*change.variations} & {*context.names}):
-            recurrences[change.subject, change.metrics].append(change)
+            recurrences[change.subject, change.metrics, change.variations].append(change)
     return [_mention_later(first, later) for first, *later in recurrences.values()]
 
 

@@ -84,6 +84,18 @@ def test_a_change_that_recurs_is_one_question(tmp_path):
 
 
 @pytest.mark.nightly
+def test_a_later_change_of_one_variation_has_its_own_question(tmp_path):
+    play = sell(shop(tmp_path, REVENUE | {"margin": "90%"}), days=(0, 6), amount=1_000)
+    for day, unit, variation in play.units(6, 8, 250):
+        is_candidate = variation == "candidate"
+        play.call(day, unit, variation, 0.5 + 0.3 * is_candidate, ran={"attributes": {"plan": "free"}})
+        amount = 1_000 if is_candidate and day >= 6.5 else 10
+        play.send("outcomes", day + MINUTE, unit, variation, event="purchase", amount=amount)
+    details = [question.detail for question in play.read().questions]
+    assert any("purchase of candidate" in detail for detail in details), details
+
+
+@pytest.mark.nightly
 def test_a_change_of_a_metric_that_decides_nothing_is_a_note(tmp_path):
     result = sell(shop(tmp_path, guardrailMetrics=[]), amount=1_000).read()
     assert (result.proposal, result.questions) == ("expand", [])
