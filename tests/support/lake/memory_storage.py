@@ -37,6 +37,7 @@ class MemoryStorage:
         self._lock = threading.RLock()
         self._files: dict[str, bytes] = {}
         self._copies = mkdtemp()
+        self._copying = threading.Lock()
         weakref.finalize(self, shutil.rmtree, self._copies, ignore_errors=True)
 
     def create_once(self, name: str, data: bytes) -> bool:
@@ -86,9 +87,10 @@ class MemoryStorage:
         data = self.read(file.name)
         check_content(file, len(data), zlib.crc32(data))
         path = Path(self._copies) / str(file.crc32) / file.name
-        if not path.exists():
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(data)
+        with self._copying:  # another thread must not get a copy that is half written
+            if not path.exists():
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(data)
         return str(path)
 
     def partial_source(self, file: StoredFile) -> str:
