@@ -29,7 +29,8 @@ class TodaysSpend:
     def update(self, calls: Table, now: Instant) -> None:
         """Read today's files. Raises StorageUnavailable."""
         known = self._by_file or {}
-        files = [(key, file.digest) for key, file in calls.files().items() if key.startswith(folder_of_day(now // DAY))]
+        today = folder_of_day(now // DAY)
+        files = [(key, file.digest) for key, file in calls.files().items() if key.startswith(today)]
         self._by_file = {
             (key, digest): known[key, digest] if digest and (key, digest) in known else _add_up(calls.read(key))
             for key, digest in files

@@ -52,6 +52,7 @@ Figures = Iterator[tuple[str, float, str]]
 def main() -> None:
     """Print a line for each measurement, with its ratio to the first number of days."""
     options = _options()
+    measure_lake = measure_in_bucket if options.bucket else measure
     with TemporaryDirectory() as scratch, embedded_broker() as broker:
         for requests in options.requests:
             youngest: dict[str, float] = {}
@@ -66,9 +67,7 @@ def main() -> None:
                 run_evidence(settings, "topics", "create", "--partitions", str(PARTITIONS))  # they stay empty
 
                 print(f"{requests:,} requests a day, for {days} days", flush=True)
-                for title, seconds, remark in (measure_in_bucket if options.bucket else measure)(
-                    settings, options.only
-                ):
+                for title, seconds, remark in measure_lake(settings, options.only):
                     ratio = seconds / youngest.setdefault(title, seconds)
                     print(f"  {title:22} {seconds:7.2f} s {ratio:5.1f} times   {remark}", flush=True)
 

@@ -19,7 +19,9 @@ def is_kept_unlisted(named_fields: Collection[str], kind: str, event: str | None
     """Return whether no list drops an event's attribute: a metric's `where` names it, or it is a part of the format."""
     if kind == "exposure":
         return False
-    return name in named_fields or (kind == "outcome" and name in _OWN_ATTRIBUTES.get(event or "", ()))
+    own_attributes = _OWN_ATTRIBUTES.get(event or "", ())
+    is_part_of_format = kind == "outcome" and name in own_attributes
+    return name in named_fields or is_part_of_format
 
 
 def kept_without_flag(contracts: Collection[Contract]) -> frozenset[str] | None:

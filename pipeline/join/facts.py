@@ -154,6 +154,10 @@ def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> Dict
     return DictionaryColumn(np.searchsorted(changes, time, "right") - 1, changes)
 
 
+def _is_listed(contract: Contract, name: str) -> bool:
+    return contract.attributes is None or name in contract.attributes
+
+
 def kept_attributes(contract: DictionaryColumn, attributes: pa.ChunkedArray, *labels: DictionaryColumn) -> pa.MapArray:
     """Filter each row's attributes to the names that its contract lists. A contract without a list keeps them all.
 
@@ -161,7 +165,7 @@ def kept_attributes(contract: DictionaryColumn, attributes: pa.ChunkedArray, *la
     """
     keys, values, row = map_entries(attributes)
     contracts, names = contract.take(row), DictionaryColumn.encode(keys)
-    keep = contracts.zip_with(names).where(lambda own, name: own.attributes is None or name in own.attributes)
+    keep = contracts.zip_with(names).where(_is_listed)
     if labels and not keep.all():
         entries = contracts.zip_with(*(label.take(row) for label in labels), names)
         keep |= entries.where(lambda own, kind, event, name: is_kept_unlisted(own.named_fields, kind, event, name))

@@ -143,7 +143,11 @@ class EntryComputer:
         def bits_of(names: Collection[str], own_entries: pa.Table) -> Integers:
             """Return the bits of these recounts, for the entries that are in the scopes which they count."""
             own = own_entries["scopes"].to_numpy().astype(np.int64)
-            return np.asarray(sum((own >> bits[counted_scope[name]] & 1) << bits[name] for name in names))
+            recount_bits = np.zeros(len(own), np.int64)
+            for name in names:
+                is_in_counted_scope = (own >> bits[counted_scope[name]]) & 1
+                recount_bits |= is_in_counted_scope << bits[name]
+            return recount_bits
 
         scopes = entries["scopes"].to_numpy() | bits_of(counted_scope, entries)
         further = []
